@@ -55,11 +55,11 @@ from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.emulation.topology import TopologyError, load_topology
 from deploy.emulation.topology import available as available_topologies
 from deploy.local_cluster.shaping import SHAPINGS
-from replica.cli.arguments import Duration, NumberRange, OutputPath, combine_options
-from replica.cli.lazy import LazyGroup
 from replica.consensus.registry import available as available_protocols
 from replica.extras import require
 from replica.text.output import printable
+from synod.cli.arguments import Duration, NumberRange, OutputPath, combine_options
+from synod.cli.lazy import LazyGroup
 
 __all__ = ["bench", "execute"]
 

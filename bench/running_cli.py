@@ -20,8 +20,8 @@ from bench.suites.config import ClusterShape, Suite, SuiteError, TargetEntry
 from bench.targets import TargetError, find_target
 from bench.targets.key_space import ROOT, KeySpace, claimed
 from bench.targets.running import RunningTarget, identify
-from replica.cli.arguments import combine_options
 from replica.text.output import printable
+from synod.cli.arguments import combine_options
 
 _RPCS: Final = {"synod": "session", "etcd": "etcd", "gateway": "etcd"}
 """The API that each ``--target`` selects."""

@@ -55,7 +55,7 @@ RUN cd /source && rm -rf deploy/wheels \
     && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
     && if ! grep -qE '^(starlette|numpy)' /requirements/run; then \
         cd /opt/synod/lib/python3*/site-packages \
-        && find bench replica/console replica/datasets replica/metadata replica/simulation -name '*.pyc' -delete \
+        && find bench synod/console synod/datasets synod/metadata replica/simulation -name '*.pyc' -delete \
         && cd /source; \
     fi \
     && install -m 0644 deploy/health.py /opt/synod/ \

@@ -1,7 +1,7 @@
 """Optional dependencies: import guards whose errors give the command that installs what is missing.
 
     with extra("data"):
-        from replica.datasets.content.data import Data
+        from synod.datasets.content.data import Data
 
 The name ``synod`` on the package index belongs to another project, so no command asks the index for it: a checkout is
 named by its path, and any other installation gets the extra's requirements themselves.

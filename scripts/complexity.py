@@ -16,7 +16,7 @@ PACKAGES = ("bench", "deploy", "replica", "scripts", "synod")
 COMPLEXITY_MAX = 29
 HOT_PATHS = {
     "replica/rpc/connection.py:_read_frames": 34,  # loops over every HTTP/2 frame
-    "replica/datasets/content/delimited/detection.py:_scan": 35,  # loops over every row of a file
+    "synod/datasets/content/delimited/detection.py:_scan": 35,  # loops over every row of a file
 }
 """Functions with a limit of their own, because named steps would cost a call for each item."""
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import griffe
 
-from replica.metadata.delegation import INTERNAL
+from synod.metadata.delegation import INTERNAL
 
 
 class DerivedMethods(griffe.Extension):
@@ -17,7 +17,7 @@ class DerivedMethods(griffe.Extension):
 
     def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
         """Convert the derived methods of one class, and remove the internal ones."""
-        if not cls.path.startswith(("replica.client.", "replica.metadata.")) or not cls.parent.is_module:
+        if not cls.path.startswith(("replica.client.", "synod.metadata.")) or not cls.parent.is_module:
             return
         runtime = getattr(import_module(cls.module.path), cls.name, None)
         for name, value in vars(runtime).items() if inspect.isclass(runtime) else ():

@@ -24,10 +24,10 @@ import click
 import msgspec
 
 from bench.model.papers import OperationCosts, declarations
-from replica.cli import main
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.gateways.etcd.metrics import EtcdMetrics
 from replica.node.telemetry.catalog import metric_catalog
+from synod.cli import main
 
 DIRECTIVE = re.compile(r"^<!-- generate: (\w+) ?(.*?) -->$", re.MULTILINE)
 COMMITTED = re.compile(rf"{DIRECTIVE.pattern}\n((?:(?!<!-- generate:).*\n)*?)<!-- /generate -->$", re.MULTILINE)

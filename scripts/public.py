@@ -243,7 +243,7 @@ def files() -> Listing:
 
 def routes() -> Listing:
     """List the HTTP methods of each route of the console."""
-    from replica.console import Settings, create_app
+    from synod.console import Settings, create_app
 
     app = create_app(Settings(endpoints="127.0.0.1:1"))
     return {route.path: sorted(getattr(route, "methods", None) or ()) for route in app.routes}
@@ -259,7 +259,7 @@ def metrics() -> list[str]:
 
 def listing(modules: Iterable[str]) -> Listing:
     """List everything public in this checkout, including the options of the programs ``modules``."""
-    from replica.cli import main
+    from synod.cli import main
 
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     return {

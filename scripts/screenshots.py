@@ -18,7 +18,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
 IMAGES = Path(__file__).resolve().parent.parent / "docs/images"
-SYNOD = (sys.executable, "-m", "replica.cli")
+SYNOD = (sys.executable, "-m", "synod.cli")
 PLOTS_ARE_DRAWN = "return [...document.querySelectorAll('.plots .plot')].every((plot) => plot.data)"
 BENCHMARK = (  # the first command of the researcher's tutorial
     "bench run --target simulated --protocol multipaxos,epaxos,mencius "

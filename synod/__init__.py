@@ -66,8 +66,12 @@ if TYPE_CHECKING:
         Unsupported,
         WrongCluster,
     )
-    from replica.datasets.content import ContentError
-    from replica.metadata import (
+    from synod import detection as detection
+    from synod import exploration as exploration
+    from synod import inspection as inspection
+    from synod import repair as repair
+    from synod.datasets.content import ContentError
+    from synod.metadata import (
         AliasMoved,
         AlreadyExists,
         Artifact,
@@ -135,7 +139,7 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.fluent import (
+    from synod.metadata.fluent import (
         connect,
         connect_async,
         download,
@@ -148,10 +152,6 @@ if TYPE_CHECKING:
         start_run,
         watch_promotions,
     )
-    from synod import detection as detection
-    from synod import exploration as exploration
-    from synod import inspection as inspection
-    from synod import repair as repair
 
 __all__ = [
     "__version__",
@@ -275,7 +275,7 @@ __all__ = [
     "ContentError",
 ]
 
-_MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
+_MODULES = ("replica.client", "synod.metadata", "synod.datasets.content")
 
 # These need extras, so they are not in `__all__`: `from synod import *` must work without any.
 _DATA_TOOLS = ("exploration", "detection", "repair", "inspection")
@@ -285,7 +285,7 @@ def _import_name(name: str) -> Any:
     if name in _DATA_TOOLS:
         return import_module(f"synod.{name}")
     if name in __all__:
-        for module in ("replica.metadata.fluent",) if name.islower() else _MODULES:
+        for module in ("synod.metadata.fluent",) if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

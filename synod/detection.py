@@ -1,5 +1,5 @@
 """Error detection for tables."""
 
-from replica.datasets.detection import annotate, detect, read_findings, read_labels, read_table, wrong_rows
+from synod.datasets.detection import annotate, detect, read_findings, read_labels, read_table, wrong_rows
 
 __all__ = ["annotate", "detect", "read_findings", "read_labels", "read_table", "wrong_rows"]

@@ -1,6 +1,6 @@
 """Inspection of neural networks."""
 
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     LinearProbe,
     LogisticProbe,
     Records,

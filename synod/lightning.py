@@ -1,5 +1,5 @@
 """A logger for Lightning."""
 
-from replica.integrations.lightning import SynodLogger
+from synod.integrations.lightning import SynodLogger
 
 __all__ = ["SynodLogger"]

@@ -1,5 +1,5 @@
 """A storage for Optuna."""
 
-from replica.integrations.optuna import SynodBackend, storage
+from synod.integrations.optuna import SynodBackend, storage
 
 __all__ = ["SynodBackend", "storage"]

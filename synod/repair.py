@@ -1,5 +1,5 @@
 """Repair of the errors in a table."""
 
-from replica.datasets.repair import repair
+from synod.datasets.repair import repair
 
 __all__ = ["repair"]

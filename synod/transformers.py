@@ -1,5 +1,5 @@
 """A callback for Hugging Face's Trainer."""
 
-from replica.integrations.transformers import SynodCallback
+from synod.integrations.transformers import SynodCallback
 
 __all__ = ["SynodCallback"]

@@ -10,8 +10,8 @@ import msgspec
 
 from bench.model.errors import ModelError
 from bench.output import print_json, print_table
-from replica.cli.arguments import Duration, OutputPath
 from replica.text.output import printable
+from synod.cli.arguments import Duration, OutputPath
 
 if TYPE_CHECKING:
     from bench.model.calibration import Calibration

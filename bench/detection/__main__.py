@@ -13,10 +13,10 @@ import numpy as np
 from bench.detection.accuracy import measure_accuracy
 from bench.detection.curves import FALL_MAX, THRESHOLDS, label_counts, largest_fall, leave_one_out, measure
 from bench.detection.tables import GENERATORS, Pair
-from replica.datasets.detection import TableError, read_table
-from replica.datasets.detection.detector import THRESHOLD
-from replica.datasets.detection.error_injection import KINDS, inject_errors
-from replica.datasets.detection.model import Settings
+from synod.datasets.detection import TableError, read_table
+from synod.datasets.detection.detector import THRESHOLD
+from synod.datasets.detection.error_injection import KINDS, inject_errors
+from synod.datasets.detection.model import Settings
 
 
 @click.command()

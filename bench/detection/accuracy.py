@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from replica.datasets.detection import Detector, Table
-from replica.datasets.detection.evaluation import accuracy, ground_truth, labels_of
-from replica.datasets.detection.model import Settings
-from replica.datasets.detection.table import Bits
+from synod.datasets.detection import Detector, Table
+from synod.datasets.detection.evaluation import accuracy, ground_truth, labels_of
+from synod.datasets.detection.model import Settings
+from synod.datasets.detection.table import Bits
 
 REPEATS_MIN = 5
 """A right value is repeated if the clean column has it this often."""

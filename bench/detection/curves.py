@@ -7,10 +7,10 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection import Detector, Table
-from replica.datasets.detection.evaluation import accuracy, ground_truth, labels_of
-from replica.datasets.detection.model import Settings
-from replica.datasets.detection.table import Floats
+from synod.datasets.detection import Detector, Table
+from synod.datasets.detection.evaluation import accuracy, ground_truth, labels_of
+from synod.datasets.detection.model import Settings
+from synod.datasets.detection.table import Floats
 
 THRESHOLDS: Final = (0.3, 0.4, 0.5, 0.6, 0.7)
 FALL_MAX: Final = 0.01

@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, TypeVar
 
-from replica.datasets.detection.error_injection import inject_errors
-from replica.datasets.detection.table import Table
+from synod.datasets.detection.error_injection import inject_errors
+from synod.datasets.detection.table import Table
 
 T = TypeVar("T")
 

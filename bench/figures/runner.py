@@ -96,7 +96,7 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         """Run a command of the plan, and return why it failed, or an empty string."""
         program, *words = shlex.split(command)
         words = [self.mlflow if word == "PYTHON" else word.replace("DIR", str(directory / RESULTS)) for word in words]
-        arguments = python_command(*(["-m", "replica.cli"] if program == "synod" else []), *words)
+        arguments = python_command(*(["-m", "synod.cli"] if program == "synod" else []), *words)
         # Without cached bytecode, the time of a restart or a backup would include compiling the sources.
         environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPATH": str(self.root)}
         with (

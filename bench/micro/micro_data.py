@@ -28,9 +28,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from replica.client import connect
-from replica.datasets.content import Cache
-from replica.metadata import Metadata
 from replica.system.children import python_command
+from synod.datasets.content import Cache
+from synod.metadata import Metadata
 
 PIECE_BYTES: Final = 1 << 20
 

@@ -2,7 +2,7 @@
 
 ``python -m bench.micro.micro_inspection [--ways inspect,plain,…] [--records 30000] [--units 512] [--hypotheses 100]``
 
-A character-level network learns SQL from a grammar (`replica.datasets.inspection.examples`), and a hundred hypotheses
+A character-level network learns SQL from a grammar (`synod.datasets.inspection.examples`), and a hundred hypotheses
 are tested against all its units. The baseline, ``plain``, extracts all activations and then fits one logistic
 regression per hypothesis, with the same penalty, tolerance and records. The other methods are `inspect` with its
 defaults, without early stopping, and with each optimization alone.
@@ -26,13 +26,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.inspection import Correlation, Findings, Hypotheses, LogisticProbe, Records, inspect
-from replica.datasets.inspection.examples.grammar import queries
-from replica.datasets.inspection.examples.network import Network, train
-from replica.datasets.inspection.inspection import BLOCK_RECORDS
-from replica.datasets.inspection.probes import training_records
-from replica.datasets.inspection.records import Array, Block
-from replica.metadata.examples.sql import hypotheses, model
+from synod.datasets.inspection import Correlation, Findings, Hypotheses, LogisticProbe, Records, inspect
+from synod.datasets.inspection.examples.grammar import queries
+from synod.datasets.inspection.examples.network import Network, train
+from synod.datasets.inspection.inspection import BLOCK_RECORDS
+from synod.datasets.inspection.probes import training_records
+from synod.datasets.inspection.records import Array, Block
+from synod.metadata.examples.sql import hypotheses, model
 
 PROBE: Final = LogisticProbe()
 

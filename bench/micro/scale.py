@@ -104,7 +104,7 @@ class LoadedCluster:
         """Seconds that ``synod member replace`` takes for a follower."""
         leader = self._cluster.leader()
         follower = next(each.replica for each in self._cluster.layout.replicas if each.replica != leader)
-        command = python_command("-m", "replica.cli", "member", "replace", str(follower))
+        command = python_command("-m", "synod.cli", "member", "replace", str(follower))
         command += ["--folder", str(self._cluster.folder)]
         seconds = timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
         self._cluster = Cluster.open(self._cluster.folder)
@@ -114,7 +114,7 @@ class LoadedCluster:
         """The median of the seconds that ``synod backup`` takes."""
         with tempfile.TemporaryDirectory(dir=self._cluster.folder) as directory:
             file = Path(directory) / "all.backup"
-            command = python_command("-m", "replica.cli", "backup", str(file))
+            command = python_command("-m", "synod.cli", "backup", str(file))
             command += ["--endpoints", ",".join(self._cluster.endpoints)]
             durations = []
             for _ in range(BACKUPS):

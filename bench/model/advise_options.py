@@ -10,7 +10,7 @@ from click.core import ParameterSource
 
 from deploy.commands.options import target_options
 from deploy.drivers import DRIVERS
-from replica.cli.arguments import Duration, NumberRange, OutputPath, combine_options
+from synod.cli.arguments import Duration, NumberRange, OutputPath, combine_options
 
 SHARED: Final = frozenset({"topology", "replicas", "leader"})
 TREE_ONLY: Final = frozenset(

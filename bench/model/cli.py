@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bench.output import print_json, print_table
-from replica.cli.arguments import OutputPath
-from replica.cli.lazy import LazyGroup
 from replica.text.output import printable
+from synod.cli.arguments import OutputPath
+from synod.cli.lazy import LazyGroup
 
 from .advise_options import SHARED, TREE_ONLY, ranking_options, reject_unused_options
 from .errors import ModelError

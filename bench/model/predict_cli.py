@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from bench.output import print_json, print_table
-from replica.cli.arguments import OutputPath
+from synod.cli.arguments import OutputPath
 
 from .errors import ModelError, Saturated
 

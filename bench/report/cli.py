@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import click
 
 from bench.results import ResultsError, read_results
-from replica.cli.arguments import NumberRange, OutputPath
 from replica.text.output import printable
+from synod.cli.arguments import NumberRange, OutputPath
 
 if TYPE_CHECKING:
     from bench.report.compare import Side

@@ -355,7 +355,7 @@ class _SuiteRunner:
         await self._undeploy()
         self._progress.message("calibrating the model")
         protocols = sorted({plan.entry.protocol for plan in self._plans} & set(PROTOCOLS))
-        command = python_command("-m", "replica.cli", "model", "calibrate", "--passes", "1", "--out", str(path))
+        command = python_command("-m", "synod.cli", "model", "calibrate", "--passes", "1", "--out", str(path))
         command += [
             "--folder",
             str(self._new_data_directory()),

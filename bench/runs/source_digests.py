@@ -29,7 +29,7 @@ _EVERY_RUN: Final = ("replica/consensus", "replica/driver", "replica/kv", "bench
 _SIMULATED: Final = ("replica/simulation/environment", "bench/simulated")
 _REAL: Final = tuple(f"replica/{name}" for name in ("client", "node", "peering", "rpc", "storage", "transport", "wire"))
 _GATEWAY: Final = ("replica/gateways",)
-_METADATA: Final = ("replica/metadata", "replica/console")
+_METADATA: Final = ("synod/metadata", "synod/console")
 
 
 def synod_digest(*, simulated: bool, gateway: bool, metadata: bool) -> str:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.arguments import Duration, NumberRange, OutputPath
 from replica.text.output import printable
+from synod.cli.arguments import Duration, NumberRange, OutputPath
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from bench.load.metadata.ledger import RunLedger, metric_name, metric_value
 from bench.results import MetadataVerdict, RunVerdict
 from replica.client import AsyncStore
-from replica.metadata import AsyncMetadata, Execution, Point
-from replica.metadata.check import check
-from replica.metadata.model import COMPLETE, RUN_TYPE
+from synod.metadata import AsyncMetadata, Execution, Point
+from synod.metadata.check import check
+from synod.metadata.model import COMPLETE, RUN_TYPE
 
 RUNS_IN_FLIGHT: Final = 32
 VIOLATIONS_MAX: Final = 20

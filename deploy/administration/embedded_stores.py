@@ -11,12 +11,12 @@ from deploy.administration import admin
 from replica.client import SynodError, connect
 from replica.client.port import PortOptions, StreamLost, open_port
 from replica.kv.retention import Retention
-from replica.metadata.tracking.local import LocalPort
 from replica.node.embedded import FileReplica, embedded_config
 from replica.node.errors import NodeFailure
 from replica.rpc import RpcError
 from replica.storage.data_directory import is_formatted
 from replica.storage.disk.files import occupied_bytes
+from synod.metadata.tracking.local import LocalPort
 
 T = TypeVar("T")
 

@@ -33,13 +33,13 @@ from deploy.drivers import DRIVERS, DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.emulation.topology import available
 from deploy.local_cluster.shaping import SHAPINGS
-from replica.cli.arguments import Duration, timeout_option
-from replica.cli.recover import WARNING
-from replica.cli.status import describe_health, table
-from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import Duration, timeout_option
+from synod.cli.recover import WARNING
+from synod.cli.status import describe_health, table
+from synod.cli.summaries import SummaryGroup
 
 __all__ = ["cluster", "member", "parse_option"]
 

@@ -13,10 +13,10 @@ import click
 from deploy.cluster import Cluster
 from deploy.commands.options import cli_errors
 from deploy.commands.signals import detach_terminal, stop_signals
-from replica.cli.summaries import SummaryGroup
 from replica.extras import require
 from replica.system.children import python_command
 from replica.text.output import printable
+from synod.cli.summaries import SummaryGroup
 
 DIRECTORY: Final = Path("data/demo")
 PAUSE_S: Final = 0.1
@@ -42,8 +42,8 @@ def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None
     """
     require("console")
     from replica.client import connect
-    from replica.metadata import Metadata
-    from replica.metadata.examples import moons
+    from synod.metadata import Metadata
+    from synod.metadata.examples import moons
 
     for each in stop_signals():
         signal.signal(each, _interrupt)
@@ -51,7 +51,7 @@ def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None
     cluster.up()
     endpoints = ",".join(cluster.endpoints)
     arguments = ["console", "--endpoints", endpoints, "--port", str(port), *(["--open"] if open_browser else [])]
-    console = subprocess.Popen(python_command("-m", "replica.cli", *arguments))
+    console = subprocess.Popen(python_command("-m", "synod.cli", *arguments))
     try:
         with connect(endpoints) as store:
             best = moons.main(Metadata(store), pause_s=0.0 if once else PAUSE_S, say=click.echo)

@@ -27,12 +27,12 @@ from deploy.commands.options import (
     target_options,
 )
 from deploy.local_cluster.reconfiguration import SWITCH_IN_DOUBT
-from replica.cli.arguments import combine_options, timeout_option
-from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION, ConfigurationError
 from replica.node.config import spell
 from replica.text.output import json_text, printable
 from replica.wire.v1 import admin_pb2
+from synod.cli.arguments import combine_options, timeout_option
+from synod.cli.summaries import SummaryGroup
 
 POLL_S: Final = 0.05
 NEWCOMER_POLL_S: Final = 0.25
@@ -126,7 +126,7 @@ def prepare(target: ClusterTarget, *, config_path: str | None) -> None:
     an unused id. Then start the replica as usual, and run the `synod member replace` that this command prints.
     """
     from deploy.administration.replacement import prepare_replacement
-    from replica.cli.serve import read_config
+    from synod.cli.serve import read_config
 
     try:
         config = read_config({"config_path": config_path, "settings": ()}, initial=True)

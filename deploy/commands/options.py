@@ -19,8 +19,8 @@ from deploy.administration.members import ChangeRejected, Members
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
 from replica.access.passwords import environment_token
-from replica.cli.arguments import combine_options
 from replica.text.output import printable
+from synod.cli.arguments import combine_options
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -90,7 +90,7 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
 
     def embedded_store(self) -> str:
         """Return the URL of the store that is meant instead of a cluster; empty if none is."""
-        from replica.metadata.tracking.settings import LOCAL_URL, local_store
+        from synod.metadata.tracking.settings import LOCAL_URL, local_store
 
         if self.store_url or self.endpoints or self.folder or os.environ.get("SYNOD_CLUSTER"):
             return self.store_url

@@ -9,9 +9,9 @@ from deploy.administration import admin
 from deploy.administration.members import ChangeInDoubt, ProtocolSwitch
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, parse_option, target_options
 from deploy.local_cluster.reconfiguration import SWITCH_IN_DOUBT
-from replica.cli.arguments import timeout_option
 from replica.node.config import spell
 from replica.text.output import json_text, printable
+from synod.cli.arguments import timeout_option
 
 
 @click.command()

@@ -14,11 +14,11 @@ from click.core import ParameterSource
 
 from deploy.cluster import Cluster, ClusterError, default_directory
 from deploy.commands.options import base_port_option, cli_errors, parse_option
-from replica.cli import complete_backup
-from replica.cli.backup import backup_input
-from replica.cli.local_store import default_cluster_runs
 from replica.text.output import printable
 from replica.text.plurals import counted
+from synod.cli import complete_backup
+from synod.cli.backup import backup_input
+from synod.cli.local_store import default_cluster_runs
 
 if TYPE_CHECKING:
     from replica.backup.restore import Restored
@@ -94,10 +94,10 @@ def restore(
     file has no artifact files; if they are at another path now, run `synod md relocate`.
     """
     from replica.backup.restore import restore_embedded, restore_replica
-    from replica.cli.serve import read_config
     from replica.client import SynodError
     from replica.consensus.interface import ConfigurationError
     from replica.storage.snapshots.backup import BackupError
+    from synod.cli.serve import read_config
 
     if not complete_backup.is_repository(file):
         needs = "needs the directory or URL of `synod backup --all`"

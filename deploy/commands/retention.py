@@ -6,9 +6,9 @@ import click
 
 from deploy.administration import admin
 from deploy.commands.options import ClusterTarget, cli_errors, target_options
-from replica.cli.arguments import Duration
-from replica.cli.summaries import SummaryGroup
 from replica.kv.retention import DEFAULT_KEEP_S, Retention
+from synod.cli.arguments import Duration
+from synod.cli.summaries import SummaryGroup
 
 
 @click.group(cls=SummaryGroup)
@@ -68,9 +68,9 @@ def _old_metadata_prefixes(target: ClusterTarget) -> list[str]:
     from deploy.administration.embedded_stores import find_store
     from replica.access.teams import environment_prefix
     from replica.client import SynodError, connect
-    from replica.metadata import Metadata
-    from replica.metadata.storage.discovery import find_prefixes
-    from replica.metadata.storage.keys import Keys
+    from synod.metadata import Metadata
+    from synod.metadata.storage.discovery import find_prefixes
+    from synod.metadata.storage.keys import Keys
 
     if url := target.embedded_store():
         find_store(url)

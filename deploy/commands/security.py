@@ -17,14 +17,14 @@ from click.core import ParameterSource
 from deploy.security.certificates import AUTHORITY, DAYS, CertificateAuthority, CertificateError, canonical_host
 from deploy.security.token_file import edit_entries
 from replica.access.passwords import hash_token
-from replica.cli.arguments import Duration
-from replica.cli.auth import with_role_option
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import exit_on_error
 from replica.files.atomic_files import write_atomically
 from replica.files.textfiles import TextFileError, read_text
 from replica.kv.auth.records import Token
 from replica.text.output import json_text, printable
+from synod.cli.arguments import Duration
+from synod.cli.auth import with_role_option
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import exit_on_error
 
 TOKEN_BYTES = 32
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
@@ -236,7 +236,7 @@ def _missing(name: str) -> click.MissingParameter:
 
 def _list_or_import(file: Path | None, connection: dict[str, Any], *, importing: bool, as_json: bool) -> None:
     from deploy.security.cluster_tokens import describe_token, import_tokens, list_tokens
-    from replica.cli.encoding import format_token
+    from synod.cli.encoding import format_token
 
     if importing and file is None:
         raise _missing("file")

@@ -16,15 +16,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from deploy.administration import admin
 from deploy.administration.members import STATUS_TIMEOUT_S, crawl
-from replica.cli.arguments import Duration
-from replica.cli.connection import connection_options
-from replica.cli.status import describe_health, table
 from replica.client.errors import InvalidArgument
 from replica.client.status import warnings_of
 from replica.client.transport.addresses import Addresses
 from replica.client.transport.grpc import parse_endpoints
 from replica.text.output import json_text
 from replica.wire.v1 import admin_pb2
+from synod.cli.arguments import Duration
+from synod.cli.connection import connection_options
+from synod.cli.status import describe_health, table
 
 CLEAR = "\x1b[H\x1b[J"
 

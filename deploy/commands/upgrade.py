@@ -9,12 +9,12 @@ import click
 
 from deploy.administration import admin
 from deploy.commands.options import ClusterTarget, cli_errors, target_options
-from replica.cli.summaries import SummaryGroup
 from replica.kv.features import LEVEL_3, SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, is_formatted, read_identity
 from replica.storage.errors import StorageError
 from replica.storage.upgrade import Holds, advertised_level, merge_holds, read_holds
 from replica.wire.typed import HoldFeatureLevelReply
+from synod.cli.summaries import SummaryGroup
 
 _data_option = click.option(
     "--data",

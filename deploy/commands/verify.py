@@ -11,10 +11,10 @@ import click
 from deploy.administration import admin
 from deploy.administration.members import LEADER_TIMEOUT_S
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
-from replica.cli.arguments import timeout_option
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from replica.wire.v1 import admin_pb2
+from synod.cli.arguments import timeout_option
 
 DIFFER: Final = 4
 INCOMPLETE: Final = 5

@@ -7,11 +7,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.cli import encoding
-from replica.cli.roster import Roster, read_details
 from replica.client import Auth, AuthChangeFailed, InvalidArgument
 from replica.kv.auth.records import Token
 from replica.kv.operations import AuthFailure
+from synod.cli import encoding
+from synod.cli.roster import Roster, read_details
 
 
 def set_token(cluster: Auth, name: str, fields: dict[str, Any], *, adding: bool, roles: Iterable[str] = ()) -> None:

@@ -12,9 +12,9 @@ from types import MappingProxyType
 import click
 
 from replica import __version__
-from replica.cli.environment import unknown_variable_warnings
-from replica.cli.lazy import LazyGroup
-from replica.cli.overview import SECTIONS, SUMMARIES
+from synod.cli.environment import unknown_variable_warnings
+from synod.cli.lazy import LazyGroup
+from synod.cli.overview import SECTIONS, SUMMARIES
 
 __all__ = ["CORE_COMMANDS", "ENTRY_POINT_GROUP", "main"]
 
@@ -23,34 +23,34 @@ ENTRY_POINT_GROUP = "synod.commands"
 
 CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
     {
-        "add": "replica.cli.keyvalue:add",
-        "auth": "replica.cli.auth:auth",
-        "backup": "replica.cli.backup:backup",
-        "check": "replica.cli.check:check_history",
-        "compact": "replica.cli.keyvalue:compact",
-        "console": "replica.cli.console:console",
-        "data": "replica.cli.datasets.group:data",
-        "delete": "replica.cli.keyvalue:delete",
-        "format": "replica.cli.serve:format_command",
-        "get": "replica.cli.keyvalue:get",
-        "inspect": "replica.cli.backup:inspect",
-        "lease": "replica.cli.coordination:lease",
-        "lock": "replica.cli.coordination:lock",
-        "md": "replica.cli.md.group:md",
-        "migrate": "replica.cli.migrate:migrate",
-        "protocol": "replica.cli.protocol:protocol",
-        "put": "replica.cli.keyvalue:put",
-        "range": "replica.cli.keyvalue:range_",
-        "recover": "replica.cli.recover:recover",
-        "role": "replica.cli.auth:role",
-        "serve": "replica.cli.serve:serve",
-        "simulate": "replica.cli.simulate:simulate",
-        "status": "replica.cli.status:status",
-        "team": "replica.cli.team:team",
-        "txn": "replica.cli.txn:txn",
-        "user": "replica.cli.auth:user",
-        "version": "replica.cli.version:version",
-        "watch": "replica.cli.coordination:watch",
+        "add": "synod.cli.keyvalue:add",
+        "auth": "synod.cli.auth:auth",
+        "backup": "synod.cli.backup:backup",
+        "check": "synod.cli.check:check_history",
+        "compact": "synod.cli.keyvalue:compact",
+        "console": "synod.cli.console:console",
+        "data": "synod.cli.datasets.group:data",
+        "delete": "synod.cli.keyvalue:delete",
+        "format": "synod.cli.serve:format_command",
+        "get": "synod.cli.keyvalue:get",
+        "inspect": "synod.cli.backup:inspect",
+        "lease": "synod.cli.coordination:lease",
+        "lock": "synod.cli.coordination:lock",
+        "md": "synod.cli.md.group:md",
+        "migrate": "synod.cli.migrate:migrate",
+        "protocol": "synod.cli.protocol:protocol",
+        "put": "synod.cli.keyvalue:put",
+        "range": "synod.cli.keyvalue:range_",
+        "recover": "synod.cli.recover:recover",
+        "role": "synod.cli.auth:role",
+        "serve": "synod.cli.serve:serve",
+        "simulate": "synod.cli.simulate:simulate",
+        "status": "synod.cli.status:status",
+        "team": "synod.cli.team:team",
+        "txn": "synod.cli.txn:txn",
+        "user": "synod.cli.auth:user",
+        "version": "synod.cli.version:version",
+        "watch": "synod.cli.coordination:watch",
     }
 )
 """The store's own commands: name to "module:attribute"."""

@@ -1,6 +1,6 @@
-"""Entry point for ``python -m replica.cli``, which is the same as ``synod``."""
+"""Entry point for ``python -m synod.cli``, which is the same as ``synod``."""
 
-from replica.cli import main
+from synod.cli import main
 
 if __name__ == "__main__":
     main()

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.arguments import Duration
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
-from replica.cli.summaries import SummaryGroup
 from replica.text.output import json_text, printable
+from synod.cli.arguments import Duration
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
     from replica.client import Auth
@@ -109,7 +109,7 @@ def set_password(cluster: Auth, name: str, **source: Any) -> Report:
 @click.argument("name")
 def delete_user(cluster: Auth, name: str) -> Report:
     """Remove a user, and revoke its tokens. To keep out a person of single sign-on, use `block`."""
-    from replica.cli.roster import Roster, warn
+    from synod.cli.roster import Roster, warn
 
     roster = Roster(cluster)
     for namesake in roster.namesakes_of(name):  # first, because there may be no user of exactly this name
@@ -136,8 +136,8 @@ def grant_role(cluster: Auth, name: str, role: str) -> Report:
 @click.argument("role")
 def revoke_role(cluster: Auth, name: str, role: str) -> Report:
     """Take a role from a user. No single sign-on gives it back before `restore-role`."""
-    from replica.cli.roster import read_details, warn
     from replica.kv.features import LEVEL_6
+    from synod.cli.roster import read_details, warn
 
     is_external = any(each.name == name for each in read_details(cluster).external_users)
     is_undone = is_external and cluster.whoami().feature_level < LEVEL_6
@@ -150,7 +150,7 @@ def revoke_role(cluster: Auth, name: str, role: str) -> Report:
 @auth_command(user, "list")
 def list_users(cluster: Auth) -> Report:
     """List the users with their roles, and mark those who are expired, suspended or blocked."""
-    from replica.cli.roster import Roster, warn
+    from synod.cli.roster import Roster, warn
 
     facts, lines, roster = [], [], Roster(cluster)
     for record in roster.records.users:
@@ -176,7 +176,7 @@ def block(cluster: Auth, person: str) -> Report:
 
     PERSON is a user's name or an e-mail address. Every user with the same verified address is blocked too.
     """
-    from replica.cli.roster import Roster, describe_person, describe_restriction, warn
+    from synod.cli.roster import Roster, describe_person, describe_restriction, warn
 
     cluster.block(person)
     roster = Roster(cluster)
@@ -195,9 +195,9 @@ def block(cluster: Auth, person: str) -> Report:
 @click.argument("person")
 def unblock(cluster: Auth, person: str) -> Report:
     """Let a blocked person sign in again. The earlier tokens stay revoked."""
-    from replica.cli.roster import Roster, describe_person, describe_restriction, warn
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
+    from synod.cli.roster import Roster, describe_person, describe_restriction, warn
 
     blocked = [each.person for each in Roster(cluster).find(person) if each.blocked]
     if not blocked:
@@ -215,9 +215,9 @@ def unblock(cluster: Auth, person: str) -> Report:
 @click.argument("role")
 def restore_role(cluster: Auth, person: str, role: str) -> Report:
     """Lift the revocation of a role from a person of single sign-on, whose groups then decide again."""
-    from replica.cli.roster import Roster
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
+    from synod.cli.roster import Roster
 
     if not any(role in each.removed_roles for each in Roster(cluster).find(person)):
         problem = f"the role '{role}' was not revoked from '{person}': see `synod user restrictions`"
@@ -229,7 +229,7 @@ def restore_role(cluster: Auth, person: str, role: str) -> Report:
 @auth_command(user, "restrictions")
 def list_restrictions(cluster: Auth) -> Report:
     """List the blocks and the removed roles of single sign-on, also those of deleted users."""
-    from replica.cli.roster import Roster, describe_person, describe_restriction
+    from synod.cli.roster import Roster, describe_person, describe_restriction
 
     restrictions, lines = Roster(cluster).restrictions, []
     for each in restrictions:
@@ -287,7 +287,7 @@ def revoke_permission(cluster: Auth, name: str, **keys: Any) -> Report:
 @auth_command(role, "list")
 def list_roles(cluster: Auth) -> Report:
     """List the roles with their permissions."""
-    from replica.cli.roster import read_details
+    from synod.cli.roster import read_details
 
     facts, lines = [], []
     explicit = read_details(cluster).explicit_roles
@@ -311,8 +311,8 @@ def _select_keys(key: str, end: str | None, *, prefix: bool) -> dict[str, bytes 
 
 
 def _report_ranges(ranges: Iterable[tuple[str, bytes, bytes]]) -> Report:
-    from replica.cli.encoding import escape_bytes, jsonable
     from replica.kv.operations import prefix_end
+    from synod.cli.encoding import escape_bytes, jsonable
 
     facts, lines = [], []
     for access, first, last in ranges:
@@ -368,7 +368,7 @@ def status(cluster: Auth) -> Report:
 @click.argument("setting", type=click.Choice(["on", "off"]), required=False)
 def strict_leases(cluster: Auth, setting: str | None) -> Report:
     """Show or set whether renewing and listing leases need rights to their keys."""
-    from replica.cli.roster import read_details
+    from synod.cli.roster import read_details
 
     if setting is not None:
         cluster.set_strict_leases(setting == "on")
@@ -470,8 +470,8 @@ def create_token(
 @auth_command(auth, "tokens")
 def list_own_tokens(cluster: Auth) -> Report:
     """List the tokens that you have created."""
-    from replica.cli.encoding import describe_token, format_token
     from replica.client import Unsupported
+    from synod.cli.encoding import describe_token, format_token
 
     try:
         token_roles = cluster.account().token_roles

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.complete_backup import back_up_all, scrub_option
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
-from replica.cli.local_store import require_local_store, with_local_default
 from replica.files.scratch_files import scratch_file
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.complete_backup import back_up_all, scrub_option
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
+from synod.cli.local_store import require_local_store, with_local_default
 
 if TYPE_CHECKING:
     from replica.backup.summary import BackupBase, BackupSummary, Destination

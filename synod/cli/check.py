@@ -10,8 +10,6 @@ from typing import Final
 import click
 import msgspec
 
-from replica.cli.arguments import Duration, OutputPath
-from replica.cli.lazy import one_line
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
@@ -20,6 +18,8 @@ from replica.verification.edn import jepsen_lines, knossos_files, porcupine_line
 from replica.verification.history import History, HistoryError, read_history
 from replica.verification.projection import Projection, project
 from replica.verification.verdict import STATES_MAX, Budget, Report, Verdict
+from synod.cli.arguments import Duration, OutputPath
+from synod.cli.lazy import one_line
 
 EXIT_STATUS: Final = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 3}
 

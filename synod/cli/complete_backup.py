@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.connection import open_store
-from replica.cli.exit_status import FAILED, exit_on_error, fail
-from replica.cli.local_store import require_local_store
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.connection import open_store
+from synod.cli.exit_status import FAILED, exit_on_error, fail
+from synod.cli.local_store import require_local_store
 
 if TYPE_CHECKING:
-    from replica.backup.complete.creation import CompleteReport
     from replica.backup.summary import BackupSummary
-    from replica.metadata.backup.repository import Repository
-    from replica.metadata.backup.scrubbing import ScrubReport
+    from synod.complete_backup.creation import CompleteReport
+    from synod.metadata.backup.repository import Repository
+    from synod.metadata.backup.scrubbing import ScrubReport
 
 scrub_option = click.option(
     "--scrub-mib",
@@ -53,13 +53,13 @@ def back_up_all(
     """Take a complete backup, and prune. ``connection`` is None if the cluster can accept no pins."""
     import msgspec
 
-    from replica.backup.complete.creation import CompleteBackup
-    from replica.backup.complete.pruning import prune
-    from replica.backup.complete.snapshots import CompleteBackups
     from replica.backup.online import record_backup, record_findings
-    from replica.metadata.backup.scrubbing import SCRUB_BYTES
-    from replica.metadata.storage.addresses import process_root
-    from replica.metadata.tracking.artifacts.progress import progress_bar
+    from synod.complete_backup.creation import CompleteBackup
+    from synod.complete_backup.pruning import prune
+    from synod.complete_backup.snapshots import CompleteBackups
+    from synod.metadata.backup.scrubbing import SCRUB_BYTES
+    from synod.metadata.storage.addresses import process_root
+    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(as_json=as_json), process_root(artifacts), ExitStack() as stack:
         backups, store = CompleteBackups(destination), None
@@ -101,7 +101,7 @@ def back_up_all(
 
 
 def _print_backup(report: CompleteReport) -> None:
-    from replica.datasets.content.storage.listing import abbreviate
+    from synod.datasets.content.storage.listing import abbreviate
 
     lines = [
         (
@@ -136,8 +136,8 @@ def describe_scrub(report: ScrubReport) -> list[str]:
 
 def list_snapshots(source: str) -> None:
     """Print the snapshots of a complete backup."""
-    from replica.backup.complete.snapshots import CompleteBackups
-    from replica.datasets.content.errors import ContentError
+    from synod.complete_backup.snapshots import CompleteBackups
+    from synod.datasets.content.errors import ContentError
 
     with _backup_errors():
         backups = CompleteBackups(source)
@@ -157,7 +157,7 @@ def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator
     """Yield the keys of a complete backup as a temporary file in ``scratch``, and afterwards point to its files."""
     import tempfile
 
-    from replica.backup.complete.snapshots import CompleteBackups
+    from synod.complete_backup.snapshots import CompleteBackups
 
     with ExitStack() as stack:
         with _backup_errors():
@@ -174,7 +174,7 @@ def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator
 
 def extract_keys(source: str, snapshot: str | None, file: str) -> None:
     """Write the keys of a complete backup to a backup file, or with - to standard output."""
-    from replica.backup.complete.snapshots import CompleteBackups
+    from synod.complete_backup.snapshots import CompleteBackups
 
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("a backup is binary: redirect the standard output")
@@ -187,10 +187,10 @@ def extract_keys(source: str, snapshot: str | None, file: str) -> None:
 
 def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, replace: bool) -> None:
     """Restore the files of a complete backup."""
-    from replica.backup.complete.files import restore_files
-    from replica.backup.complete.snapshots import CompleteBackups
-    from replica.metadata.maintenance import to_root
-    from replica.metadata.tracking.artifacts.progress import progress_bar
+    from synod.complete_backup.files import restore_files
+    from synod.complete_backup.snapshots import CompleteBackups
+    from synod.metadata.maintenance import to_root
+    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(), progress_bar("restoring") as progress:
         backups, root = CompleteBackups(source), to_root(artifacts) if artifacts else None
@@ -218,8 +218,8 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
 
 def rehearse(source: str | Path, snapshot: str | None) -> None:
     """Rehearse the restore of a backup file, a complete backup, or the backup of one metadata store."""
-    from replica.backup.complete import rehearsal
-    from replica.metadata.tracking.artifacts.progress import progress_bar
+    from synod.complete_backup import rehearsal
+    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(), progress_bar("verifying") as progress:
         if isinstance(source, Path):
@@ -243,8 +243,8 @@ def rehearse(source: str | Path, snapshot: str | None) -> None:
 
 def snapshot_names(source: str) -> list[str]:
     """Return the snapshots of `synod md backup` at a location, and then the complete ones."""
-    from replica.backup.complete.snapshots import CompleteBackups
-    from replica.metadata.backup.repository import Repository
+    from synod.complete_backup.snapshots import CompleteBackups
+    from synod.metadata.backup.repository import Repository
 
     return Repository(source).snapshots() + CompleteBackups(source).names()
 
@@ -252,9 +252,9 @@ def snapshot_names(source: str) -> list[str]:
 @contextmanager
 def metadata_backup(source: str, snapshot: str | None, prefix: str) -> Iterator[tuple[Repository, str]]:
     """Yield a repository and a snapshot in it: of `synod md backup`, or of one store of a complete backup."""
-    from replica.backup.complete.extraction import extract_store
-    from replica.backup.complete.snapshots import CompleteBackups, choose_complete
-    from replica.metadata.backup.repository import Repository
+    from synod.complete_backup.extraction import extract_store
+    from synod.complete_backup.snapshots import CompleteBackups, choose_complete
+    from synod.metadata.backup.repository import Repository
 
     if (name := choose_complete(source, snapshot)) is None:
         repository = Repository(source)
@@ -268,8 +268,8 @@ def metadata_backup(source: str, snapshot: str | None, prefix: str) -> Iterator[
 
 @contextmanager
 def _backup_errors(*, as_json: bool = False) -> Iterator[None]:
-    from replica.datasets.content.errors import ContentError
     from replica.storage.snapshots.backup import BackupError
+    from synod.datasets.content.errors import ContentError
 
     try:
         with exit_on_error(as_json=as_json):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from replica.cli.arguments import combine_options, timeout_option
+from synod.cli.arguments import combine_options, timeout_option
 
 if TYPE_CHECKING:
     from replica.client import Store

@@ -12,12 +12,12 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-from replica.cli.arguments import Duration, timeout_option
-from replica.cli.connection import endpoints_option, tls_options
-from replica.cli.environment import prefix_options
-from replica.cli.exit_status import USAGE, fail
-from replica.cli.local_store import with_local_default
 from replica.extras import require
+from synod.cli.arguments import Duration, timeout_option
+from synod.cli.connection import endpoints_option, tls_options
+from synod.cli.environment import prefix_options
+from synod.cli.exit_status import USAGE, fail
+from synod.cli.local_store import with_local_default
 
 PORT: Final = 8400
 
@@ -130,10 +130,10 @@ def console(
     if teams and click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT:
         raise click.UsageError("--teams serves the prefixes of all teams: leave out --prefix and --team")
     require("console")
-    from replica.console import Settings
-    from replica.console.server import StartupError, serve
-    from replica.datasets.content.storage.sources import default_location, local_path
-    from replica.metadata.storage.addresses import process_root
+    from synod.console import Settings
+    from synod.console.server import StartupError, serve
+    from synod.datasets.content.storage.sources import default_location, local_path
+    from synod.metadata.storage.addresses import process_root
 
     endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]
     if endpoints.startswith("local:") and local_path(default_location()) is not None:

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.arguments import Duration
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
-from replica.cli.summaries import SummaryGroup
 from replica.text.output import printable
 from replica.text.plurals import counted
+from synod.cli.arguments import Duration
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
     from replica.kv.operations import LeaseDescribed, WatchBatch
@@ -68,8 +68,8 @@ def watch(
     Each line is revision, "put" or "delete", key, value, separated by tabs. With --json, an object for each revision.
     The first line, on standard error, names the revision at which the watch begins.
     """
-    from replica.cli.encoding import from_argument
     from replica.client import Compacted
+    from synod.cli.encoding import from_argument
 
     if [key is not None, prefix is not None, first is not None or last is not None].count(True) > 1:
         raise click.UsageError("give a PREFIX, --key, or --first and --last")
@@ -105,7 +105,7 @@ def watch(
 
 
 def _show(batch: WatchBatch, *, as_json: bool) -> None:
-    from replica.cli.encoding import escape_bytes, event
+    from synod.cli.encoding import escape_bytes, event
 
     if as_json:
         click.echo(json.dumps({"revision": batch.revision, "events": [event(each) for each in batch.events]}))
@@ -213,7 +213,7 @@ def ttl(lease: int, as_json: bool, **connection: Any) -> None:
 
 
 def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
-    from replica.cli.encoding import escape_bytes, jsonable
+    from synod.cli.encoding import escape_bytes, jsonable
 
     remaining_s = None if described.remaining_ms is None else described.remaining_ms / 1000
     if as_json:
@@ -271,9 +271,9 @@ def lock(
     Signals are forwarded to COMMAND, and the lock is held until it exits. On Linux, killing this process kills COMMAND
     and its descendants. If this process is paused or cut off, only the token keeps COMMAND from a late write.
     """
-    from replica.cli.encoding import escape_bytes, from_argument, jsonable
-    from replica.cli.locked_command import run_locked, unwind_on_termination
     from replica.client import LeaseLost, SynodError
+    from synod.cli.encoding import escape_bytes, from_argument, jsonable
+    from synod.cli.locked_command import run_locked, unwind_on_termination
 
     named = from_argument(name)
     with (

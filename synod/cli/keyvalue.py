@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import click
 
-from replica.cli.arguments import Duration
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, NOT_FOUND, exit_on_error
+from synod.cli.arguments import Duration
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, NOT_FOUND, exit_on_error
 
 CONSISTENCIES: Final = ("linearizable", "stale", "read-index", "log", "lease", "quorum")
 
@@ -60,9 +60,9 @@ def put(
 
     Without VALUE, or with "-", the value is read from standard input, byte for byte.
     """
-    from replica.cli.encoding import from_argument, result
     from replica.client.errors import TooLarge
     from replica.kv.operations import VALUE_BYTES_MAX
+    from synod.cli.encoding import from_argument, result
 
     if path is not None and value is not None:
         raise click.UsageError("give a VALUE or --file, not both")
@@ -93,7 +93,7 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
     The raw bytes are written, with a newline only on a terminal. With --json the output includes revisions, and bytes
     that are not UTF-8 appear as {"base64": ...}.
     """
-    from replica.cli.encoding import escape_bytes, from_argument, item
+    from synod.cli.encoding import escape_bytes, from_argument, item
 
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         found = store.get(from_argument(key), revision=revision, consistency=consistency)
@@ -115,7 +115,7 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
 @connection_options
 def delete(key: str, prefix: bool, if_revision: int | None, as_json: bool, **connection: Any) -> None:
     """Remove KEY. An empty prefix selects all keys."""
-    from replica.cli.encoding import escape_bytes, from_argument, result
+    from synod.cli.encoding import escape_bytes, from_argument, result
 
     if prefix and if_revision is not None:
         raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix")
@@ -171,7 +171,7 @@ def range_(
 
     Each line is key, tab, value, with unprintable bytes escaped as in Python. With --json, each is a JSON object.
     """
-    from replica.cli.encoding import escape_bytes, from_argument, item
+    from synod.cli.encoding import escape_bytes, from_argument, item
 
     ends: dict[str, Any] = {"first": _bytes(first), "last": _bytes(last)}
     if first is None and last is None:
@@ -212,7 +212,7 @@ def add(key: str, delta: int, as_json: bool, **connection: Any) -> None:
 
     A key that does not exist counts as 0. A negative DELTA must follow "--".
     """
-    from replica.cli.encoding import from_argument, result
+    from synod.cli.encoding import from_argument, result
 
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         added = store.add(from_argument(key), delta)
@@ -231,6 +231,6 @@ def compact(revision: int, as_json: bool, **connection: Any) -> None:
 
 
 def _bytes(argument: str | None) -> bytes | None:
-    from replica.cli.encoding import from_argument
+    from synod.cli.encoding import from_argument
 
     return None if argument is None else from_argument(argument)

@@ -17,9 +17,9 @@ from typing import Any, Final, NoReturn, cast
 import click
 
 from replica import extras
-from replica.cli.summaries import SummaryGroup
 from replica.plugins import entry_points
 from replica.text.output import printable, printable_message
+from synod.cli.summaries import SummaryGroup
 
 DEBUG_VARIABLE = "SYNOD_DEBUG"
 """Set to 1, it lets an unexpected exception through with its traceback."""

@@ -8,10 +8,10 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from replica.cli.connection import DEFAULT_ENDPOINTS
 from replica.files.cluster_directory import default_directory, is_in_service
 from replica.text.addresses import split_address
 from replica.text.output import printable
+from synod.cli.connection import DEFAULT_ENDPOINTS
 
 PROBE_TIMEOUT_S: Final = 0.5
 
@@ -25,7 +25,7 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False, stri
     context = click.get_current_context(silent=True)
     if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return connection
-    from replica.metadata.tracking.settings import LOCAL_URL, local_store
+    from synod.metadata.tracking.settings import LOCAL_URL, local_store
 
     exists = local_store().is_dir()
     if not exists and not create:
@@ -49,7 +49,7 @@ def default_cluster_runs() -> bool:
 def require_local_store(url: str) -> None:
     """Fail if ``url`` names a local store that does not exist, which connecting would create."""
     if url.startswith("local:"):
-        from replica.metadata.tracking.settings import local_store
+        from synod.metadata.tracking.settings import local_store
 
         if not (local_store(url) / "data").is_dir():
             raise click.ClickException(f"there is no local store in {local_store(url)}")

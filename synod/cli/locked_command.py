@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 
 import click
 
-from replica.cli import supervisor
 from replica.client import Lock, SynodError
+from synod.cli import supervisor
 
 
 class _Terminated(BaseException):

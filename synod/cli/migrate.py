@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from replica.cli.connection import connection_options
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
-from replica.cli.summaries import SummaryGroup
 from replica.text.addresses import split_address
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.connection import connection_options
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
+from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
     from replica.gateways.etcd.migration import Etcd, Report, Snapshot, Synod

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.lazy import LazyGroup
 from replica.plugins import entry_points
+from synod.cli.lazy import LazyGroup
 
 if TYPE_CHECKING:
     from replica.consensus.interface import ProtocolSpec
@@ -90,8 +90,8 @@ def _show_lines(as_json: bool) -> None:
 
     import msgspec
 
-    from replica.cli.protocol_sizes import parts_of
     from replica.consensus import registry
+    from synod.cli.protocol_sizes import parts_of
 
     parts = parts_of(Path(registry.__file__).parent, registry.BUILT_IN)
     if as_json:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from replica.cli.exit_status import USAGE, fail
 from replica.text.output import printable
+from synod.cli.exit_status import USAGE, fail
 
 WARNING = """\
 This gives up on the replicas {lost}. Writes that none of the survivors has on its disk are lost, \

@@ -24,9 +24,9 @@ from typing import Any
 
 import click
 
-from replica.cli.arguments import combine_options
-from replica.cli.exit_status import USAGE, fail
 from replica.text.output import printable
+from synod.cli.arguments import combine_options
+from synod.cli.exit_status import USAGE, fail
 
 # The options of both commands; each sets a configuration field.
 _options = combine_options(

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import click
 import msgspec
 
-from replica.cli.arguments import OutputPath
 from replica.system.children import safe_path
 from replica.text.output import printable_message
 from replica.text.plurals import counted
+from synod.cli.arguments import OutputPath
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import NOT_DONE, exit_on_error
 from replica.text.output import json_text, printable
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import NOT_DONE, exit_on_error
 
 if TYPE_CHECKING:
     from replica.client import ReplicaStatus

@@ -21,17 +21,17 @@ from replica.access.teams import (
     team_prefix,
     team_roles,
 )
-from replica.cli.auth import Report, auth_command, print_report
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
-from replica.cli.summaries import SummaryGroup
-from replica.cli.team_space import file_errors, remove, usage
+from synod.cli.auth import Report, auth_command, print_report
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from synod.cli.summaries import SummaryGroup
+from synod.cli.team_space import file_errors, remove, usage
 
 if TYPE_CHECKING:
-    from replica.cli.roster import Roster
     from replica.client import AsyncStore, Auth
     from replica.kv.artifact_roots import RootRecord
     from replica.kv.auth.records import AuthRecords
+    from synod.cli.roster import Roster
 
 PASSWORD_BYTES: Final = 15
 
@@ -57,9 +57,9 @@ def add(
 
     Repeating it changes nothing, except to record the place that --artifacts or --console names.
     """
-    from replica.cli.md.artifact_root import new_record, warn_of_stale_records
-    from replica.metadata.storage.artifact_root import RootLocator
-    from replica.metadata.teams.removal import release_names
+    from synod.cli.md.artifact_root import new_record, warn_of_stale_records
+    from synod.metadata.storage.artifact_root import RootLocator
+    from synod.metadata.teams.removal import release_names
 
     for name in names:
         if not is_team_name(name):
@@ -149,7 +149,7 @@ def _roles_of(records: AuthRecords, name: str) -> set[str]:
 
 async def _add_store(store: AsyncStore, name: str, root: RootRecord | None) -> RootRecord | None:
     """Initialize a team's metadata store, which a reader could not, and return the record of its artifact root."""
-    from replica.metadata.storage.database import Database
+    from synod.metadata.storage.database import Database
 
     db = Database(store, prefix=team_prefix(name))
     await db.open()
@@ -212,10 +212,10 @@ def add_member(
 
 def _require_local_users(cluster: Auth, name: str, users: tuple[str, ...]) -> None:
     """Refuse the names of single sign-on before any user is added. A local user that has one already may stay."""
-    from replica.cli.roster import Roster, warn
     from replica.client import AuthChangeFailed
     from replica.kv.auth.records import EXTERNAL_PREFIX
     from replica.kv.operations import AuthFailure
+    from synod.cli.roster import Roster, warn
 
     if not (named := [user for user in users if user.startswith(EXTERNAL_PREFIX)]):
         return
@@ -243,9 +243,9 @@ def remove_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
 
     A person of single sign-on stays out, whatever the groups say, until `restore-member`.
     """
-    from replica.cli.roster import Roster
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
+    from synod.cli.roster import Roster
 
     records, external = _require_team(cluster, name), Roster(cluster).external_users
     roles = _roles_of(records, name)
@@ -271,8 +271,8 @@ def remove_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
 
 def _remove_for_good(cluster: Auth, user: str, roles: set[str]) -> bool:
     """Keep roles from a user of single sign-on. Warn and return False if the cluster cannot do that yet."""
-    from replica.cli.roster import warn
     from replica.client import Unsupported
+    from synod.cli.roster import warn
 
     try:
         cluster.remove_roles(user, sorted(roles))
@@ -287,9 +287,9 @@ def _remove_for_good(cluster: Auth, user: str, roles: set[str]) -> bool:
 @click.argument("users", nargs=-1, required=True, metavar="USER...")
 def restore_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
     """Lift the removal of people of single sign-on from a team, so that their groups decide again."""
-    from replica.cli.roster import Roster
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
+    from synod.cli.roster import Roster
 
     roster, roles = Roster(cluster), {*team_roles(name), maintainer_role(name)}
     for user in users:
@@ -319,8 +319,8 @@ def list_teams(as_json: bool, **connection: Any) -> None:
 
     Members who are expired or suspended are marked. Blocked people are members of no team.
     """
-    from replica.cli.roster import Roster
     from replica.client.teams import teams_of
+    from synod.cli.roster import Roster
 
     facts: list[dict[str, Any]] = []
     lines = []

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.access.teams import is_team_name
-from replica.cli.auth import Report, print_report
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_FOUND, exit_on_error, fail
-from replica.cli.status import table
 from replica.text.output import printable
 from replica.text.plurals import counted
+from synod.cli.auth import Report, print_report
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_FOUND, exit_on_error, fail
+from synod.cli.status import table
 
 if TYPE_CHECKING:
     from replica.client import Store
-    from replica.metadata.teams.removal import RemovalPlan
+    from synod.metadata.teams.removal import RemovalPlan
 
 roots_option = click.option(
     "--artifacts",
@@ -35,7 +35,7 @@ roots_option = click.option(
 def file_errors(advice: str) -> Iterator[None]:
     """Exit with ``advice`` if an artifact root fails."""
     from replica.client import SynodError
-    from replica.datasets.content.errors import ContentError
+    from synod.datasets.content.errors import ContentError
 
     try:
         yield
@@ -55,7 +55,7 @@ def usage(roots: tuple[str, ...], as_json: bool, **connection: Any) -> None:
     that cannot be listed give exit status 1.
     """
     from replica.client.teams import teams_of
-    from replica.metadata.teams.removal import unfinished_removals
+    from synod.metadata.teams.removal import unfinished_removals
 
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         unfinished = []
@@ -72,9 +72,9 @@ def usage(roots: tuple[str, ...], as_json: bool, **connection: Any) -> None:
 
 
 def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
-    from replica.datasets.content.errors import ContentError
-    from replica.metadata.teams.files import FileUsage, locate_files
-    from replica.metadata.teams.usage import measure_keys
+    from synod.datasets.content.errors import ContentError
+    from synod.metadata.teams.files import FileUsage, locate_files
+    from synod.metadata.teams.usage import measure_keys
 
     facts = {"name": name, **store.call(partial(measure_keys, team=name))._asdict()}
     places = store.call(partial(locate_files, team=name, named=roots))
@@ -89,9 +89,9 @@ def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _usage_row(facts: dict[str, Any]) -> tuple[str, ...]:
-    from replica.metadata.space.reports import format_bytes
-    from replica.metadata.teams.files import FileUsage
-    from replica.metadata.teams.usage import KeyUsage
+    from synod.metadata.space.reports import format_bytes
+    from synod.metadata.teams.files import FileUsage
+    from synod.metadata.teams.usage import KeyUsage
 
     cells = [facts["name"]]
     for field in (*KeyUsage._fields, *FileUsage._fields):
@@ -128,8 +128,8 @@ def remove(
     Its users remain. If this is interrupted, repeat it. The name can be used again once the cluster's history is
     compacted.
     """
-    from replica.metadata.errors import NotFound
-    from replica.metadata.teams.removal import plan_removal
+    from synod.metadata.errors import NotFound
+    from synod.metadata.teams.removal import plan_removal
 
     if not is_team_name(name):
         raise click.BadParameter(f"{name!r} is not the name of a team", param_hint="NAME")
@@ -161,8 +161,8 @@ def remove(
 
 def _execute(store: Store, plan: RemovalPlan, *, compact: bool) -> int:
     from replica.client import SynodError
-    from replica.metadata.errors import PartlyDeleted
-    from replica.metadata.teams.removal import remove_team
+    from synod.metadata.errors import PartlyDeleted
+    from synod.metadata.teams.removal import remove_team
 
     try:
         with file_errors("The team is partly removed: repeat this command"):
@@ -177,7 +177,7 @@ def _execute(store: Store, plan: RemovalPlan, *, compact: bool) -> int:
 
 
 def _describe(plan: RemovalPlan) -> Report:
-    from replica.metadata.space.reports import format_bytes
+    from synod.metadata.space.reports import format_bytes
 
     grants = plan.grants
     access = {

@@ -9,10 +9,10 @@ from typing import IO, Any, Final, Literal, TypeAlias
 import click
 import msgspec
 
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import CONDITION, EXIT_STATUS_HELP, exit_on_error
 from replica.files.textfiles import decode_text
 from replica.kv import operations as kv
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import CONDITION, EXIT_STATUS_HELP, exit_on_error
 
 DOCUMENT_BYTES_MAX: Final = 8 * kv.OPERATION_BYTES_MAX
 """No longer document can encode a valid transaction, since a byte takes at most six characters in JSON."""
@@ -112,7 +112,7 @@ def txn(document: IO[bytes], as_json: bool, **connection: Any) -> None:
 
     All of "then" happens if all conditions hold; otherwise all of "else" does, and the exit status is 4.
     """
-    from replica.cli.encoding import result
+    from synod.cli.encoding import result
 
     try:
         content = document.read(DOCUMENT_BYTES_MAX + 1)

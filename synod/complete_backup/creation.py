@@ -18,24 +18,24 @@ import msgspec
 from replica.backup.summary import BackupSummary, warnings_of
 from replica.client import AsyncStore, Store
 from replica.client.errors import PermissionDenied, StorageFull, SynodError
-from replica.datasets.content.errors import ContentError
-from replica.datasets.content.publishing.digests import Progress
-from replica.metadata.assets.stored_files import path_in
-from replica.metadata.backend import Backend
-from replica.metadata.backup.creation import SavedFiles, SnapshotWriter
-from replica.metadata.backup.repository import BackupError
-from replica.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
-from replica.metadata.errors import WrongLayout
-from replica.metadata.maintenance import to_root
-from replica.metadata.model import Artifact
-from replica.metadata.pin_check import find_pin_mismatches
-from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
-from replica.metadata.storage.artifact_root import RootAccess, RootLocator, describe_overridden_root
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.discovery import find_prefixes
-from replica.metadata.store import AsyncMetadata
 from replica.storage.snapshots.backup import BackupHeader, BackupReader
+from synod.datasets.content.errors import ContentError
+from synod.datasets.content.publishing.digests import Progress
+from synod.metadata.assets.stored_files import path_in
+from synod.metadata.backend import Backend
+from synod.metadata.backup.creation import SavedFiles, SnapshotWriter
+from synod.metadata.backup.repository import BackupError
+from synod.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
+from synod.metadata.errors import WrongLayout
+from synod.metadata.maintenance import to_root
+from synod.metadata.model import Artifact
+from synod.metadata.pin_check import find_pin_mismatches
+from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
+from synod.metadata.storage.artifact_root import RootAccess, RootLocator, describe_overridden_root
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.store import AsyncMetadata
 
 from .locks import RepositoryLock
 from .scratch import UNREADABLE, file_index, find_stores, scratch_directory

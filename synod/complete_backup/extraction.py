@@ -12,18 +12,18 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import AsyncStore
-from replica.metadata.backup.creation import describe_foreign
-from replica.metadata.backup.owners import PINNED_OWNER
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot
-from replica.metadata.backup.saved_views import read_views
-from replica.metadata.backup.trace_files import TRACES
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.database import Database
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.sync import Metadata
-from replica.metadata.traces.store import TraceStore
-from replica.metadata.transfer.exporter import export_revision, origin_of
-from replica.metadata.transfer.files import write_lines
+from synod.metadata.backup.creation import describe_foreign
+from synod.metadata.backup.owners import PINNED_OWNER
+from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot
+from synod.metadata.backup.saved_views import read_views
+from synod.metadata.backup.trace_files import TRACES
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.database import Database
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.sync import Metadata
+from synod.metadata.traces.store import TraceStore
+from synod.metadata.transfer.exporter import export_revision, origin_of
+from synod.metadata.transfer.files import write_lines
 
 from .files import copy_files, place_files
 from .scratch import scratch_directory, scratch_store

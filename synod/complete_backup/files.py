@@ -11,16 +11,16 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter
-from replica.datasets.content.storage.listing import check_name
-from replica.datasets.content.storage.sources import Source
 from replica.kv.artifact_roots import RootRecord
-from replica.metadata.assets.stored_files import map_in_threads, path_in, require_inside
-from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
-from replica.metadata.backup.trace_files import TRACES
-from replica.metadata.storage.artifact_root import PROBE_FILE
-from replica.metadata.storage.file_paths import is_pinned, parse_path
+from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.datasets.content.storage.listing import check_name
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.stored_files import map_in_threads, path_in, require_inside
+from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
+from synod.metadata.backup.trace_files import TRACES
+from synod.metadata.storage.artifact_root import PROBE_FILE
+from synod.metadata.storage.file_paths import is_pinned, parse_path
 
 from .snapshots import CompleteBackups, CompleteSnapshot
 from .visibility import VisibilityCheck

@@ -15,9 +15,9 @@ from contextlib import suppress
 from time import sleep, time
 from typing import Final, Literal, Self
 
-from replica.datasets.content.errors import ContentError
-from replica.metadata.backup.repository import BackupError, Repository
 from replica.system.platforms import now
+from synod.datasets.content.errors import ContentError
+from synod.metadata.backup.repository import BackupError, Repository
 
 REFRESH_S: Final = 30.0
 STALE_S: Final = 600.0

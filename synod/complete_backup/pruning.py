@@ -7,8 +7,8 @@ from collections import defaultdict
 import msgspec
 
 from replica.backup.retention import is_superseded
-from replica.metadata.backup.repository import BackupError
-from replica.metadata.backup.trace_files import TRACES, trace_part
+from synod.metadata.backup.repository import BackupError
+from synod.metadata.backup.trace_files import TRACES, trace_part
 
 from .locks import RepositoryLock
 from .snapshots import CompleteBackups, CompleteSnapshot

@@ -19,23 +19,23 @@ import msgspec
 
 from replica.backup.summary import describe_rights, warnings_of
 from replica.client import AsyncStore, Store, connect
-from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter
-from replica.metadata.assets.stored_files import SHA256, find_root, map_in_threads
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository
-from replica.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
-from replica.metadata.backup.trace_files import TRACES
-from replica.metadata.check import check
-from replica.metadata.model import FILE_TYPE, Artifact
-from replica.metadata.storage.addresses import process_root, root_uri
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import PREFIX, Database
-from replica.metadata.sync import Metadata
-from replica.metadata.traces.check import file_faults
-from replica.metadata.traces.files import TraceFiles
 from replica.storage.snapshots.backup import BackupReader
 from replica.text.plurals import counted
+from synod.datasets.content.errors import ContentError, NoData
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.metadata.assets.stored_files import SHA256, find_root, map_in_threads
+from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
+from synod.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
+from synod.metadata.backup.trace_files import TRACES
+from synod.metadata.check import check
+from synod.metadata.model import FILE_TYPE, Artifact
+from synod.metadata.storage.addresses import process_root, root_uri
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import PREFIX, Database
+from synod.metadata.sync import Metadata
+from synod.metadata.traces.check import file_faults
+from synod.metadata.traces.files import TraceFiles
 
 from .files import Placement, copy_files, place_files
 from .scratch import TIMEOUT_S, UNREADABLE, find_stores, scratch_directory, scratch_store

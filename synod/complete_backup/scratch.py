@@ -17,11 +17,11 @@ from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Store, connect
 from replica.kv.operations import KeyValue, prefix_end
-from replica.metadata.errors import WrongLayout
-from replica.metadata.storage.discovery import MARKER_SUFFIXES, PrefixDetector
-from replica.metadata.storage.holds import hold_revisions
-from replica.metadata.storage.keys import Keys
 from replica.storage.snapshots.backup import BackupReader, write_pages
+from synod.metadata.errors import WrongLayout
+from synod.metadata.storage.discovery import MARKER_SUFFIXES, PrefixDetector
+from synod.metadata.storage.holds import hold_revisions
+from synod.metadata.storage.keys import Keys
 
 TIMEOUT_S: Final = 600.0
 """The store shares its process with the work on it, and cannot be unavailable."""

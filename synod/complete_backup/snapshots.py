@@ -18,14 +18,14 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replica.backup.summary import BackupBase
-from replica.datasets.content.errors import ContentError
 from replica.kv import artifact_roots
 from replica.kv.operations import KeyValue
-from replica.metadata.assets.stored_files import StorageOptions, describe_empty_models
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
-from replica.metadata.storage.file_paths import hash_path, to_location
 from replica.storage.data_directory import base_name
 from replica.storage.snapshots.backup import FRAME_KEYS_MAX, BackupFooter, BackupHeader, BackupWriter
+from synod.datasets.content.errors import ContentError
+from synod.metadata.assets.stored_files import StorageOptions, describe_empty_models
+from synod.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
+from synod.metadata.storage.file_paths import hash_path, to_location
 
 FORMAT: Final = "synod-complete-backup"
 VERSION: Final = 1

@@ -10,16 +10,16 @@ from msgspec.structs import replace
 
 from replica.access.passwords import environment_token
 from replica.access.teams import team_of_prefix
-from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.storage.console_client import ConsoleRoute, ConsolesUnavailable
-from replica.datasets.content.storage.console_files import ConsoleFiles
-from replica.datasets.content.storage.sources import Source
 from replica.kv.artifact_roots import RootRecord
-from replica.metadata.backup.repository import BackupError
-from replica.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of
-from replica.metadata.storage.file_paths import STORES, to_location
 from replica.storage.data_directory import base_name
 from replica.text.plurals import counted
+from synod.datasets.content.errors import ContentError, NoData
+from synod.datasets.content.storage.console_client import ConsoleRoute, ConsolesUnavailable
+from synod.datasets.content.storage.console_files import ConsoleFiles
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.backup.repository import BackupError
+from synod.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of
+from synod.metadata.storage.file_paths import STORES, to_location
 
 _ADVICE: Final = "Run this where the console's storage is mounted; with Compose, in the service `backup`"
 

@@ -20,7 +20,7 @@ Invariants:
 from replica.extras import extra
 
 with extra("console"):
-    from replica.console.app import create_app
-    from replica.console.settings import Settings
+    from synod.console.app import create_app
+    from synod.console.settings import Settings
 
 __all__ = ["Settings", "create_app"]

@@ -27,21 +27,21 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console.artifacts.data_roots import DataRoots
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import RunTrees
-from replica.console.auth import account, authentication, client_setup, single_sign_on
-from replica.console.auth.rights import ClusterReplaced
-from replica.console.auth.visitors import Visitors
-from replica.console.editing import actions, deletion, run_actions, saved_views
-from replica.console.mlflow import links
-from replica.console.mlflow.api import MlflowApi
-from replica.console.mlflow.index_warmup import IndexWarmer
-from replica.console.mlflow.web_ui import UI_PATH, WebUi, find_build
-from replica.console.monitoring import readiness
-from replica.console.monitoring.metrics import ConsoleMetrics
-from replica.console.monitoring.observation import ObservationMiddleware
-from replica.console.pages import (
+from synod.console.artifacts.data_roots import DataRoots
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import RunTrees
+from synod.console.auth import account, authentication, client_setup, single_sign_on
+from synod.console.auth.rights import ClusterReplaced
+from synod.console.auth.visitors import Visitors
+from synod.console.editing import actions, deletion, run_actions, saved_views
+from synod.console.mlflow import links
+from synod.console.mlflow.api import MlflowApi
+from synod.console.mlflow.index_warmup import IndexWarmer
+from synod.console.mlflow.web_ui import UI_PATH, WebUi, find_build
+from synod.console.monitoring import readiness
+from synod.console.monitoring.metrics import ConsoleMetrics
+from synod.console.monitoring.observation import ObservationMiddleware
+from synod.console.pages import (
     audit,
     cluster,
     compare,
@@ -57,25 +57,25 @@ from replica.console.pages import (
     teams,
     versions,
 )
-from replica.console.plots.curves import CurveCache
-from replica.console.plots.figure_frame import figure_frame
-from replica.console.plots.plotly_bundle import plotly_script
-from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
-from replica.console.settings import Settings
-from replica.console.stores import live_updates
-from replica.console.stores.callers import CallerPool, Connect
-from replica.console.stores.sweeps import keep_sweeping
-from replica.console.web.certificates import read_certificates
-from replica.console.web.disconnects import DisconnectMiddleware
-from replica.console.web.forms import local_path, referring_path
-from replica.console.web.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
-from replica.console.web.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
-from replica.datasets.content import ContentError
-from replica.metadata import NotFound, PartlyDeleted, PartlyProtected, WrongLayout
-from replica.metadata.storage.addresses import artifact_location
+from synod.console.plots.curves import CurveCache
+from synod.console.plots.figure_frame import figure_frame
+from synod.console.plots.plotly_bundle import plotly_script
+from synod.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
+from synod.console.settings import Settings
+from synod.console.stores import live_updates
+from synod.console.stores.callers import CallerPool, Connect
+from synod.console.stores.sweeps import keep_sweeping
+from synod.console.web.certificates import read_certificates
+from synod.console.web.disconnects import DisconnectMiddleware
+from synod.console.web.forms import local_path, referring_path
+from synod.console.web.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
+from synod.console.web.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
+from synod.datasets.content import ContentError
+from synod.metadata import NotFound, PartlyDeleted, PartlyProtected, WrongLayout
+from synod.metadata.storage.addresses import artifact_location
 
 if TYPE_CHECKING:
-    from replica.console.auth.identity_provider import IdentityProvider
+    from synod.console.auth.identity_provider import IdentityProvider
 
 Handler = Callable[[Request], Awaitable[Response]]
 
@@ -208,7 +208,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
 def _identity_provider(settings: Settings) -> IdentityProvider | None:
     if not (settings.oidc_issuer or settings.oidc_client_id):
         return None
-    from replica.console.auth.identity_provider import IdentityProvider  # needs an extra
+    from synod.console.auth.identity_provider import IdentityProvider  # needs an extra
 
     return IdentityProvider(settings)
 

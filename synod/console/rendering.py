@@ -17,13 +17,13 @@ from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from replica.console.auth.visitors import Visitor, Visitors
-from replica.console.settings import Settings
-from replica.console.tables.columns import Column, SpelledNumber, duration_ms
-from replica.console.web.teams import base_of, team_of
-from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, author_of, is_deleted
 from replica.text.asset_names import split_name
 from replica.text.output import json_text, natural_key, printable, printable_lines
+from synod.console.auth.visitors import Visitor, Visitors
+from synod.console.settings import Settings
+from synod.console.tables.columns import Column, SpelledNumber, duration_ms
+from synod.console.web.teams import base_of, team_of
+from synod.metadata.model import SERIAL_BITS, AnyObject, Kind, author_of, is_deleted
 
 HERE: Final = Path(__file__).parent
 

@@ -15,13 +15,13 @@ import uvicorn
 from prometheus_client import start_http_server
 
 from replica.client.errors import InvalidArgument
-from replica.console.app import create_app
-from replica.console.monitoring.metrics import ConsoleMetrics
-from replica.console.monitoring.readiness import Readiness
-from replica.console.settings import Settings, is_loopback
-from replica.console.web.certificates import expiry_of, reloading_context
-from replica.console.web.coalescing import CoalescingProtocol
 from replica.text.addresses import join_address, split_address
+from synod.console.app import create_app
+from synod.console.monitoring.metrics import ConsoleMetrics
+from synod.console.monitoring.readiness import Readiness
+from synod.console.settings import Settings, is_loopback
+from synod.console.web.certificates import expiry_of, reloading_context
+from synod.console.web.coalescing import CoalescingProtocol
 
 CHECK_INTERVAL_S: Final = 5.0
 """How often the readiness checks run for the metrics."""

@@ -1,6 +1,6 @@
 """Structural types for the parts of the metadata store that this package uses.
 
-`replica.metadata` imports this package to read and write files, so nothing here may import `replica.metadata`.
+`synod.metadata` imports this package to read and write files, so nothing here may import `synod.metadata`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ REPAIR: Final = "synod.repair"
 
 
 class Artifact(Protocol):
-    """See `replica.metadata.Artifact`."""
+    """See `synod.metadata.Artifact`."""
 
     @property
     def id(self) -> int: ...
@@ -46,7 +46,7 @@ class Artifact(Protocol):
 
 @runtime_checkable
 class OpenedVersion(Protocol):
-    """`replica.datasets.content.Data`, for code that must not pay for importing it."""
+    """`synod.datasets.content.Data`, for code that must not pay for importing it."""
 
     @property
     def split_name(self) -> str: ...
@@ -55,7 +55,7 @@ class OpenedVersion(Protocol):
 
 
 class Metadata(Protocol):
-    """See `replica.metadata.Metadata`."""
+    """See `synod.metadata.Metadata`."""
 
     @property
     def define_type(self) -> Callable[..., object]: ...

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from replica.datasets.interfaces import Artifact, Metadata
 from replica.text.asset_names import split_name
+from synod.datasets.interfaces import Artifact, Metadata
 
 TEXT_CHARACTERS_MAX: Final = 100
 

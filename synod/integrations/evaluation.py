@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from replica.client import Store
-from replica.metadata import Metadata
-from replica.metadata.attempts.key_lookup import find_run
-from replica.metadata.fluent import _artifact_location, _is_disabled, _is_offline, _own_options, _with_connection
-from replica.metadata.guest import Guest, join_as_guest
-from replica.metadata.model import Execution, is_deleted
-from replica.metadata.storage.database import PREFIX
-from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.run import run_config
-from replica.metadata.tracking.upload.flusher import OUTAGE
+from synod.metadata import Metadata
+from synod.metadata.attempts.key_lookup import find_run
+from synod.metadata.fluent import _artifact_location, _is_disabled, _is_offline, _own_options, _with_connection
+from synod.metadata.guest import Guest, join_as_guest
+from synod.metadata.model import Execution, is_deleted
+from synod.metadata.storage.database import PREFIX
+from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.run import run_config
+from synod.metadata.tracking.upload.flusher import OUTAGE
 
 PARAMETER_PREFIX: Final = "evaluation."
 

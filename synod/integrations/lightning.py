@@ -15,9 +15,9 @@ from typing import Any, Unpack
 
 import fsspec
 
-from replica.integrations.lightning_checkpoints import CheckpointQueue
-from replica.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
-from replica.metadata import SyncRun
+from synod.integrations.lightning_checkpoints import CheckpointQueue
+from synod.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
+from synod.metadata import SyncRun
 
 if "lightning" not in sys.modules and ("pytorch_lightning" in sys.modules or not find_spec("lightning")):
     import pytorch_lightning as pl

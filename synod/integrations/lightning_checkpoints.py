@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 
 import fsspec
 
-from replica.integrations.trainer_run import TrainerRun
-from replica.metadata.tracking.settings import logger
+from synod.integrations.trainer_run import TrainerRun
+from synod.metadata.tracking.settings import logger
 
 
 class _Checkpoint(NamedTuple):

@@ -16,26 +16,26 @@ from typing import Any, Final, TypedDict
 
 from msgspec.structs import replace
 
-from replica.integrations.evaluation import Evaluation, join_evaluation
-from replica.integrations.folds import FoldCounter
-from replica.integrations.worker_reports import WorkerReport
-from replica.metadata import InvalidValue, RunLost, SyncRun, WrongState
-from replica.metadata.attempts.cut_off import CURVE_STEP_PROPERTY
-from replica.metadata.attempts.forks import SOURCE_TAG, STEP_TAG
-from replica.metadata.attempts.key_lookup import external_id_for
-from replica.metadata.fluent import _describe_fork, start_run
-from replica.metadata.lifecycle.records import KEY_TAG, End, Fork
-from replica.metadata.model import CANCELED, FAILED
-from replica.metadata.objects.params import PARAMS_MAX, flatten
-from replica.metadata.space.deleter import validate_retention
-from replica.metadata.tracking.artifacts.files import validate_artifact_name
-from replica.metadata.tracking.manager import TTL_S
-from replica.metadata.tracking.processes.failures import Failure, is_pruned
-from replica.metadata.tracking.processes.launch import validate_label
-from replica.metadata.tracking.processes.owner import Owner
-from replica.metadata.tracking.recorder import Replay, validate_params
-from replica.metadata.tracking.saved_versions import FinalMetrics
-from replica.metadata.tracking.settings import logger
+from synod.integrations.evaluation import Evaluation, join_evaluation
+from synod.integrations.folds import FoldCounter
+from synod.integrations.worker_reports import WorkerReport
+from synod.metadata import InvalidValue, RunLost, SyncRun, WrongState
+from synod.metadata.attempts.cut_off import CURVE_STEP_PROPERTY
+from synod.metadata.attempts.forks import SOURCE_TAG, STEP_TAG
+from synod.metadata.attempts.key_lookup import external_id_for
+from synod.metadata.fluent import _describe_fork, start_run
+from synod.metadata.lifecycle.records import KEY_TAG, End, Fork
+from synod.metadata.model import CANCELED, FAILED
+from synod.metadata.objects.params import PARAMS_MAX, flatten
+from synod.metadata.space.deleter import validate_retention
+from synod.metadata.tracking.artifacts.files import validate_artifact_name
+from synod.metadata.tracking.manager import TTL_S
+from synod.metadata.tracking.processes.failures import Failure, is_pruned
+from synod.metadata.tracking.processes.launch import validate_label
+from synod.metadata.tracking.processes.owner import Owner
+from synod.metadata.tracking.recorder import Replay, validate_params
+from synod.metadata.tracking.saved_versions import FinalMetrics
+from synod.metadata.tracking.settings import logger
 
 CHECKPOINT_ENTRY: Final = "synod"
 """Where a checkpoint holds `TrainerRun.identity`."""

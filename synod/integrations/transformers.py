@@ -13,9 +13,9 @@ from typing import Any, Final, Unpack
 from accelerate.utils import broadcast_object_list, wait_for_everyone
 from transformers import Trainer, TrainerCallback
 
-from replica.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
-from replica.metadata import SyncRun
-from replica.metadata.lifecycle.records import DefaultName
+from synod.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
+from synod.metadata import SyncRun
+from synod.metadata.lifecycle.records import DefaultName
 
 LABEL_MAPS: Final = ("id2label", "label2id")
 """Left out of the parameters, because they have an entry for each class."""

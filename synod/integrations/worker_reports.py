@@ -16,7 +16,7 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-from replica.metadata.tracking.settings import logger
+from synod.metadata.tracking.settings import logger
 
 
 class WorkerReport:

@@ -13,9 +13,9 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 ``docs/internals/metadata.md`` describes the guarantees and the key layout.
 """
 
-from replica.metadata.assets.promotion_watch import PromotionWatch
-from replica.metadata.bulk_load import Load
-from replica.metadata.errors import (
+from synod.metadata.assets.promotion_watch import PromotionWatch
+from synod.metadata.bulk_load import Load
+from synod.metadata.errors import (
     AliasMoved,
     AlreadyExists,
     CyclicParent,
@@ -40,9 +40,9 @@ from replica.metadata.errors import (
     WrongState,
     WrongValue,
 )
-from replica.metadata.lifecycle.outputs import Output
-from replica.metadata.logged_run import LoggedRun
-from replica.metadata.model import (
+from synod.metadata.lifecycle.outputs import Output
+from synod.metadata.logged_run import LoggedRun
+from synod.metadata.model import (
     Artifact,
     Asset,
     AuditRecord,
@@ -60,15 +60,15 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
-from replica.metadata.objects.history import Changes
-from replica.metadata.query.impact import Consumer, Impact
-from replica.metadata.results import Curve, Curves, ForkSource, History, Lineage, Page, RunAttempt, Summaries
-from replica.metadata.space.reports import Deletion, Usage
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.sync import Metadata, PromotionStream, SyncChanges, SyncLoad
-from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.artifacts.media import Histogram, Image, Table
-from replica.metadata.tracking.run import Run
+from synod.metadata.objects.history import Changes
+from synod.metadata.query.impact import Consumer, Impact
+from synod.metadata.results import Curve, Curves, ForkSource, History, Lineage, Page, RunAttempt, Summaries
+from synod.metadata.space.reports import Deletion, Usage
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.sync import Metadata, PromotionStream, SyncChanges, SyncLoad
+from synod.metadata.sync_run import SyncRun
+from synod.metadata.tracking.artifacts.media import Histogram, Image, Table
+from synod.metadata.tracking.run import Run
 
 __all__ = [
     # APIs

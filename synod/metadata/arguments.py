@@ -17,9 +17,9 @@ import msgspec
 from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
-from replica.metadata.errors import InvalidValue
-from replica.metadata.identifiers import is_external_run_id, padded_native_id
-from replica.metadata.model import SERIAL_BITS, Ref
+from synod.metadata.errors import InvalidValue
+from synod.metadata.identifiers import is_external_run_id, padded_native_id
+from synod.metadata.model import SERIAL_BITS, Ref
 
 T = TypeVar("T")
 

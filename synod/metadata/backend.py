@@ -5,33 +5,33 @@ from __future__ import annotations
 from typing import Protocol
 
 from replica.client import AsyncStore
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.models import ModelStore
-from replica.metadata.assets.pin_guard import PinGuard
-from replica.metadata.assets.promotion_log import PromotionLog
-from replica.metadata.assets.promotions import PromotionStore
-from replica.metadata.assets.protected_aliases import AliasProtection
-from replica.metadata.assets.protection import VersionProtection
-from replica.metadata.assets.references import Resolver
-from replica.metadata.assets.renaming import AssetRenamer
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.metrics.appender import Appender
-from replica.metadata.metrics.chunks import ChunkStore
-from replica.metadata.metrics.journal import JournalWriter
-from replica.metadata.metrics.merger import Merger
-from replica.metadata.metrics.points import PointStore
-from replica.metadata.metrics.series import SeriesReader
-from replica.metadata.metrics.space import PointSpace
-from replica.metadata.metrics.summaries import SummaryStore
-from replica.metadata.metrics.sweeper import Sweeper
-from replica.metadata.metrics.truncation import PointTruncator
-from replica.metadata.objects.deletion import ObjectDeleter
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.storage.database import PREFIX, Database
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.models import ModelStore
+from synod.metadata.assets.pin_guard import PinGuard
+from synod.metadata.assets.promotion_log import PromotionLog
+from synod.metadata.assets.promotions import PromotionStore
+from synod.metadata.assets.protected_aliases import AliasProtection
+from synod.metadata.assets.protection import VersionProtection
+from synod.metadata.assets.references import Resolver
+from synod.metadata.assets.renaming import AssetRenamer
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.metrics.appender import Appender
+from synod.metadata.metrics.chunks import ChunkStore
+from synod.metadata.metrics.journal import JournalWriter
+from synod.metadata.metrics.merger import Merger
+from synod.metadata.metrics.points import PointStore
+from synod.metadata.metrics.series import SeriesReader
+from synod.metadata.metrics.space import PointSpace
+from synod.metadata.metrics.summaries import SummaryStore
+from synod.metadata.metrics.sweeper import Sweeper
+from synod.metadata.metrics.truncation import PointTruncator
+from synod.metadata.objects.deletion import ObjectDeleter
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import TagStore
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.objects.writer import ObjectWriter
+from synod.metadata.storage.database import PREFIX, Database
 
 
 class Backend:

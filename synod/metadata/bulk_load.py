@@ -16,15 +16,15 @@ from typing import Any, Final, Self, TypeAlias
 
 import msgspec
 
-from replica.metadata.arguments import as_text
-from replica.metadata.backend import BackendOwner
-from replica.metadata.delegation import delegate, facade
-from replica.metadata.errors import UnitTooLarge, UnknownProperty
-from replica.metadata.model import AnyObject, EdgeKind, Kind
-from replica.metadata.objects.puts import Puts
-from replica.metadata.objects.writer import LINEAGE, new_object
-from replica.metadata.storage.codec import encode_object
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.arguments import as_text
+from synod.metadata.backend import BackendOwner
+from synod.metadata.delegation import delegate, facade
+from synod.metadata.errors import UnitTooLarge, UnknownProperty
+from synod.metadata.model import AnyObject, EdgeKind, Kind
+from synod.metadata.objects.puts import Puts
+from synod.metadata.objects.writer import LINEAGE, new_object
+from synod.metadata.storage.codec import encode_object
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 IN_FLIGHT: Final = 8
 """Maximum number of transactions in flight."""

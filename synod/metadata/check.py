@@ -1,4 +1,4 @@
-"""Consistency checker for a metadata store: ``python -m replica.metadata.check ENDPOINTS [PREFIX]``.
+"""Consistency checker for a metadata store: ``python -m synod.metadata.check ENDPOINTS [PREFIX]``.
 
 It reads the whole store at one revision and reports every broken invariant: one-sided or dangling edges; missing, stale
 or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
@@ -20,12 +20,14 @@ from typing import Final
 import msgspec
 
 from replica.client import AsyncStore, KeyValue, SynodError, connect_async
-from replica.metadata.assets.promotion_log import decode_promotion
-from replica.metadata.backend import Backend
-from replica.metadata.errors import MetadataError, StaleRevision
-from replica.metadata.metrics.check import PointChecker
-from replica.metadata.metrics.summaries import WriterSummary
-from replica.metadata.model import (
+from replica.text.output import printable
+from replica.text.plurals import counted
+from synod.metadata.assets.promotion_log import decode_promotion
+from synod.metadata.backend import Backend
+from synod.metadata.errors import MetadataError, StaleRevision
+from synod.metadata.metrics.check import PointChecker
+from synod.metadata.metrics.summaries import WriterSummary
+from synod.metadata.model import (
     DRAFT,
     FIRST_VERSION,
     LIVE,
@@ -38,16 +40,14 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
-from replica.metadata.objects.file_registry import reference_of
-from replica.metadata.objects.reader import decode_edge
-from replica.metadata.objects.staging import staged_keys
-from replica.metadata.pin_check import find_pin_mismatches
-from replica.metadata.storage.codec import decode_object, decode_type
-from replica.metadata.storage.database import PREFIX, Database
-from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
-from replica.metadata.traces.check import record_faults
-from replica.text.output import printable
-from replica.text.plurals import counted
+from synod.metadata.objects.file_registry import reference_of
+from synod.metadata.objects.reader import decode_edge
+from synod.metadata.objects.staging import staged_keys
+from synod.metadata.pin_check import find_pin_mismatches
+from synod.metadata.storage.codec import decode_object, decode_type
+from synod.metadata.storage.database import PREFIX, Database
+from synod.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
+from synod.metadata.traces.check import record_faults
 
 FAULTS_MAX: Final = 1000
 """Faults whose descriptions are kept; the rest are only counted."""
@@ -471,7 +471,7 @@ class _Checker:
 def main(arguments: list[str]) -> int:
     """Run the checker, and return the exit status: 0 if consistent, 1 for faults, 5 if the store is unreadable."""
     if not 1 <= len(arguments) <= 2:
-        sys.stderr.write("usage: python -m replica.metadata.check ENDPOINTS [PREFIX]\n")
+        sys.stderr.write("usage: python -m synod.metadata.check ENDPOINTS [PREFIX]\n")
         return 2
 
     async def run() -> Report:

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from operator import attrgetter
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from replica.metadata.arguments import as_tuple, needs_lookup
+from synod.metadata.arguments import as_tuple, needs_lookup
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from replica.extras import install_command
-from replica.metadata.errors import MissingLibrary
 from replica.text.output import html_text, printable
 from replica.text.plurals import counted
+from synod.metadata.errors import MissingLibrary
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -7,23 +7,23 @@ from collections import Counter
 
 import msgspec
 
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.storage.sources import Source, is_web
-from replica.metadata.assets.mounted_versions import with_optional_directory
-from replica.metadata.assets.stored_files import (
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.storage.sources import Source, is_web
+from synod.metadata.assets.mounted_versions import with_optional_directory
+from synod.metadata.assets.stored_files import (
     StorageOptions,
     find_root,
     is_finished_model,
     map_in_threads,
     verify_files,
 )
-from replica.metadata.check import FAULTS_MAX
-from replica.metadata.model import Artifact
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.traces.check import file_faults
-from replica.metadata.traces.files import TraceFiles
-from replica.metadata.traces.store import find_roots
+from synod.metadata.check import FAULTS_MAX
+from synod.metadata.model import Artifact
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.traces.check import file_faults
+from synod.metadata.traces.files import TraceFiles
+from synod.metadata.traces.store import find_roots
 
 
 class FileReport(msgspec.Struct, kw_only=True):

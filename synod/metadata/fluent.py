@@ -14,39 +14,39 @@ from replica.access.passwords import environment_token
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
-from replica.metadata.arguments import as_text, path_to_text, run_id_of
-from replica.metadata.assets.promotions import PROMOTIONS_MAX
-from replica.metadata.attempts.key_lookup import external_id_for
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, RunLost
-from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
-from replica.metadata.logged_run import Connection, LoggedRun, read_logs
-from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
-from replica.metadata.objects.tags import GivenTags, convert_tags
-from replica.metadata.properties import validate_name
-from replica.metadata.run_names import find_files
-from replica.metadata.storage.database import PREFIX, select_prefix
-from replica.metadata.sync import Metadata, PromotionStream, SyncChanges
-from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.capture.provenance import provenance
-from replica.metadata.tracking.capture.system_metrics import SystemMonitor
-from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.file_stores import FILE_STORES
-from replica.metadata.tracking.links import announce
-from replica.metadata.tracking.manager import TTL_S
-from replica.metadata.tracking.processes.cells import CELLS
-from replica.metadata.tracking.processes.child_exit import at_child_exit
-from replica.metadata.tracking.processes.launch import detect_launch, validate_label
-from replica.metadata.tracking.processes.open_runs import OPEN_RUNS
-from replica.metadata.tracking.processes.ranks import RANK_TAG
-from replica.metadata.tracking.processes.uncaught import LAST_STATEMENT
-from replica.metadata.tracking.processes.worker import Participant
-from replica.metadata.tracking.recorder import Recorder, validate_params
-from replica.metadata.tracking.run import Run, run_config
-from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
-from replica.metadata.tracking.starter import RunSpec
+from synod.metadata.arguments import as_text, path_to_text, run_id_of
+from synod.metadata.assets.promotions import PROMOTIONS_MAX
+from synod.metadata.attempts.key_lookup import external_id_for
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue, RunLost
+from synod.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
+from synod.metadata.logged_run import Connection, LoggedRun, read_logs
+from synod.metadata.metrics.points import validate_step
+from synod.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
+from synod.metadata.objects.tags import GivenTags, convert_tags
+from synod.metadata.properties import validate_name
+from synod.metadata.run_names import find_files
+from synod.metadata.storage.database import PREFIX, select_prefix
+from synod.metadata.sync import Metadata, PromotionStream, SyncChanges
+from synod.metadata.sync_run import SyncRun
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.capture.provenance import provenance
+from synod.metadata.tracking.capture.system_metrics import SystemMonitor
+from synod.metadata.tracking.connections import CONNECTIONS
+from synod.metadata.tracking.file_stores import FILE_STORES
+from synod.metadata.tracking.links import announce
+from synod.metadata.tracking.manager import TTL_S
+from synod.metadata.tracking.processes.cells import CELLS
+from synod.metadata.tracking.processes.child_exit import at_child_exit
+from synod.metadata.tracking.processes.launch import detect_launch, validate_label
+from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
+from synod.metadata.tracking.processes.ranks import RANK_TAG
+from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
+from synod.metadata.tracking.processes.worker import Participant
+from synod.metadata.tracking.recorder import Recorder, validate_params
+from synod.metadata.tracking.run import Run, run_config
+from synod.metadata.tracking.settings import LOCAL_URL, local_store, logger
+from synod.metadata.tracking.starter import RunSpec
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -445,7 +445,7 @@ def download(
 
     Raises:
         NotFound: nothing has that name.
-        replica.datasets.content.ContentError: the files are missing, changed or unreachable.
+        synod.datasets.content.ContentError: the files are missing, changed or unreachable.
 
     Examples:
         >>> synod.download("classifier@2").read_text()
@@ -485,7 +485,7 @@ def logs(
 
     Raises:
         NotFound: there is no such run.
-        replica.datasets.content.ContentError: the files are missing or unreachable.
+        synod.datasets.content.ContentError: the files are missing or unreachable.
     """
     run, endpoints, prefix = _locate(run, endpoints, prefix)
 

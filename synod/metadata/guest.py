@@ -11,18 +11,18 @@ import uuid
 from typing import NamedTuple
 
 from replica.client import AsyncStore
-from replica.metadata.attempts.records import read_attempts
-from replica.metadata.attempts.resume import read_fence
-from replica.metadata.attempts.starter import bind_run, describe_run
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import Execution
-from replica.metadata.sync import Metadata
-from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.links import find_console
-from replica.metadata.tracking.processes.worker import Participant, RunHandle
-from replica.metadata.tracking.recorder import RunConfig
-from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.starter import RunSpec
+from synod.metadata.attempts.records import read_attempts
+from synod.metadata.attempts.resume import read_fence
+from synod.metadata.attempts.starter import bind_run, describe_run
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.model import Execution
+from synod.metadata.sync import Metadata
+from synod.metadata.sync_run import SyncRun
+from synod.metadata.tracking.links import find_console
+from synod.metadata.tracking.processes.worker import Participant, RunHandle
+from synod.metadata.tracking.recorder import RunConfig
+from synod.metadata.tracking.run import Run
+from synod.metadata.tracking.starter import RunSpec
 
 
 class Guest(NamedTuple):

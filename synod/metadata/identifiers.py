@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from replica.metadata.model import ARTIFACT_URI, EXTERNAL_RUN_ID, Context, Execution
+from synod.metadata.model import ARTIFACT_URI, EXTERNAL_RUN_ID, Context, Execution
 
 DEFAULT_EXPERIMENT_ID: Final = "0"
 EXPERIMENT_PREFIX: Final = "mlflow:experiment:"

@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from replica.client.options import Options
 from replica.extras import install_command
-from replica.metadata.arguments import as_dict
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.attempts.media import TABLES_TAG, listed_tables
-from replica.metadata.display import object_repr
-from replica.metadata.errors import MissingLibrary, NotFound
-from replica.metadata.guest import join_as_guest
-from replica.metadata.metrics.names import flatten_metric, is_system_metric
-from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import EXPERIMENT, SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted, now_ms
-from replica.metadata.results import Curves
-from replica.metadata.run_names import find_files, find_run
-from replica.metadata.sync import Metadata
-from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.capture.logs import LogReader
-from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.run import run_config
+from synod.metadata.arguments import as_dict
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.attempts.media import TABLES_TAG, listed_tables
+from synod.metadata.display import object_repr
+from synod.metadata.errors import MissingLibrary, NotFound
+from synod.metadata.guest import join_as_guest
+from synod.metadata.metrics.names import flatten_metric, is_system_metric
+from synod.metadata.metrics.points import validate_step
+from synod.metadata.model import EXPERIMENT, SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted, now_ms
+from synod.metadata.results import Curves
+from synod.metadata.run_names import find_files, find_run
+from synod.metadata.sync import Metadata
+from synod.metadata.sync_run import SyncRun
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.capture.logs import LogReader
+from synod.metadata.tracking.connections import CONNECTIONS
+from synod.metadata.tracking.run import run_config
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -6,14 +6,14 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from replica.metadata.arguments import as_text, path_to_text
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.addresses import root_uri
+from synod.metadata.arguments import as_text, path_to_text
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.addresses import root_uri
 
 if TYPE_CHECKING:
-    from replica.metadata.file_check import FileReport
-    from replica.metadata.relocation import RelocationReport
+    from synod.metadata.file_check import FileReport
+    from synod.metadata.relocation import RelocationReport
 
 Location: TypeAlias = str | os.PathLike[str]
 
@@ -38,7 +38,7 @@ class FileMaintenance:
         An artifact whose files are not at the new location keeps its address and is reported, unless ``force`` is set.
         Repeat the call to continue after an interruption.
         """
-        from replica.metadata.relocation import Relocation
+        from synod.metadata.relocation import Relocation
 
         return await Relocation(self._backend, old, new).run(dry_run=dry_run, force=force, options=storage_options)
 
@@ -50,7 +50,7 @@ class FileMaintenance:
         storage_options: Mapping[str, Any] | None = None,
     ) -> FileReport:
         """Read every file that was logged or published, or that an artifact names in the root, and verify it."""
-        from replica.metadata.file_check import check_files
+        from synod.metadata.file_check import check_files
 
         db = self._backend.db
         return await check_files(db, at=at, artifacts=artifacts and to_root(artifacts), storage_options=storage_options)

@@ -15,8 +15,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata import display
 from replica.text.asset_names import split_name
+from synod.metadata import display
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
 KINDS: Final[tuple[Kind, ...]] = ("artifact", "execution", "context")

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import shlex
 
-from replica.metadata.backend import Backend
-from replica.metadata.model import ACTIVE_STAGES
-from replica.metadata.storage.keys import ALIAS
-from replica.metadata.storage.pin_records import PinRecord, PointerName
+from synod.metadata.backend import Backend
+from synod.metadata.model import ACTIVE_STAGES
+from synod.metadata.storage.keys import ALIAS
+from synod.metadata.storage.pin_records import PinRecord, PointerName
 
 
 async def find_pin_mismatches(backend: Backend, revision: int) -> list[str]:

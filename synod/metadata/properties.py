@@ -7,10 +7,10 @@ import operator
 from collections.abc import Mapping
 from typing import Any, Final
 
-from replica.metadata.arguments import as_dict, as_text, to_builtin, to_json_value
-from replica.metadata.errors import InvalidValue, UnknownProperty, WrongValue
-from replica.metadata.model import NAME_BYTES_MAX, TypeDef, ValueType
-from replica.metadata.storage.keys import validate_text
+from synod.metadata.arguments import as_dict, as_text, to_builtin, to_json_value
+from synod.metadata.errors import InvalidValue, UnknownProperty, WrongValue
+from synod.metadata.model import NAME_BYTES_MAX, TypeDef, ValueType
+from synod.metadata.storage.keys import validate_text
 
 PROPERTY_NAME_BYTES_MAX: Final = 128
 PROPERTIES_MAX: Final = 256

@@ -12,21 +12,21 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.datasets.content.errors import NoData
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.arguments import as_text, path_to_text
-from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
-from replica.metadata.objects.file_registry import Registration, Release, path_of
-from replica.metadata.storage.addresses import root_uri, split_address, to_address
-from replica.metadata.storage.codec import decode_address, decode_object, encode
-from replica.metadata.storage.file_paths import pinned_root, to_location
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.datasets.content.errors import NoData
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.arguments import as_text, path_to_text
+from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
+from synod.metadata.objects.file_registry import Registration, Release, path_of
+from synod.metadata.storage.addresses import root_uri, split_address, to_address
+from synod.metadata.storage.codec import decode_address, decode_object, encode
+from synod.metadata.storage.file_paths import pinned_root, to_location
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OBJECTS: Final = 16
 

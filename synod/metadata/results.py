@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 import msgspec
 
-from replica.metadata import display
-from replica.metadata.model import AnyObject, Edge, Execution, MetricSummary, Point
 from replica.text.output import printable
 from replica.text.plurals import counted
+from synod.metadata import display
+from synod.metadata.model import AnyObject, Edge, Execution, MetricSummary, Point
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from replica.client import AsyncStore
-from replica.metadata.arguments import as_text
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import (
+from synod.metadata.arguments import as_text
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.model import (
     ACTIVE_FILTER,
     DELETED_FILTER,
     SERIAL_BITS,
@@ -18,9 +18,9 @@ from replica.metadata.model import (
     Ref,
     asset_name_of,
 )
-from replica.metadata.query.filters import quote_text
-from replica.metadata.sync import Metadata
-from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
+from synod.metadata.query.filters import quote_text
+from synod.metadata.sync import Metadata
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
 
 NAMESAKES_SHOWN: Final = 5
 

@@ -7,55 +7,55 @@ from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
 from replica.kv.operations import Simple
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.contents import ContentStore
-from replica.metadata.assets.models import ModelStore
-from replica.metadata.assets.promotion_watch import PromotionWatch
-from replica.metadata.assets.promotions import PromotionStore
-from replica.metadata.assets.protected_aliases import AliasProtection
-from replica.metadata.assets.protection import VersionProtection
-from replica.metadata.assets.references import Resolver
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.attempts.reader import AttemptReader
-from replica.metadata.attempts.resume import ResumedRun, resume_run
-from replica.metadata.backend import Backend
-from replica.metadata.bulk_load import Load
-from replica.metadata.delegation import delegate, facade, internal
-from replica.metadata.errors import InvalidValue, logger
-from replica.metadata.lifecycle.states import require_fence
-from replica.metadata.lifecycle.stored_runs import StoredRuns
-from replica.metadata.maintenance import FileMaintenance
-from replica.metadata.metrics.points import PointStore
-from replica.metadata.metrics.summaries import SummaryStore
-from replica.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
-from replica.metadata.objects.deletion import ObjectDeleter
-from replica.metadata.objects.history import ChangeReader
-from replica.metadata.objects.puts import Puts
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.query.candidates import CandidateScanner
-from replica.metadata.query.finder import Finder
-from replica.metadata.query.impact import ImpactReader
-from replica.metadata.query.index_cache import IndexCache
-from replica.metadata.query.indexes import IndexSelector
-from replica.metadata.query.lineage import LineageWalker
-from replica.metadata.query.pages import PageScanner
-from replica.metadata.query.run_table import RunTableReader
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.space.deleter import Deleter
-from replica.metadata.space.gc import GarbageCollector
-from replica.metadata.space.usage import UsageReader
-from replica.metadata.storage.audit import AuditLog
-from replica.metadata.storage.database import PREFIX, Database
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.artifacts.progress import progress_bar
-from replica.metadata.tracking.manager import RunManager
-from replica.metadata.upgrade import Upgrader
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.contents import ContentStore
+from synod.metadata.assets.models import ModelStore
+from synod.metadata.assets.promotion_watch import PromotionWatch
+from synod.metadata.assets.promotions import PromotionStore
+from synod.metadata.assets.protected_aliases import AliasProtection
+from synod.metadata.assets.protection import VersionProtection
+from synod.metadata.assets.references import Resolver
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.attempts.reader import AttemptReader
+from synod.metadata.attempts.resume import ResumedRun, resume_run
+from synod.metadata.backend import Backend
+from synod.metadata.bulk_load import Load
+from synod.metadata.delegation import delegate, facade, internal
+from synod.metadata.errors import InvalidValue, logger
+from synod.metadata.lifecycle.states import require_fence
+from synod.metadata.lifecycle.stored_runs import StoredRuns
+from synod.metadata.maintenance import FileMaintenance
+from synod.metadata.metrics.points import PointStore
+from synod.metadata.metrics.summaries import SummaryStore
+from synod.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
+from synod.metadata.objects.deletion import ObjectDeleter
+from synod.metadata.objects.history import ChangeReader
+from synod.metadata.objects.puts import Puts
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import TagStore
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.objects.writer import ObjectWriter
+from synod.metadata.query.candidates import CandidateScanner
+from synod.metadata.query.finder import Finder
+from synod.metadata.query.impact import ImpactReader
+from synod.metadata.query.index_cache import IndexCache
+from synod.metadata.query.indexes import IndexSelector
+from synod.metadata.query.lineage import LineageWalker
+from synod.metadata.query.pages import PageScanner
+from synod.metadata.query.run_table import RunTableReader
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.space.deleter import Deleter
+from synod.metadata.space.gc import GarbageCollector
+from synod.metadata.space.usage import UsageReader
+from synod.metadata.storage.audit import AuditLog
+from synod.metadata.storage.database import PREFIX, Database
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.artifacts.progress import progress_bar
+from synod.metadata.tracking.manager import RunManager
+from synod.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Cache, Data
+    from synod.datasets.content import Cache, Data
 
 _Puts = Puts[Artifact, Execution, Context]
 

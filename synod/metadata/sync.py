@@ -10,19 +10,19 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Closed, Store
-from replica.metadata.backup import api as backups
-from replica.metadata.bulk_load import Load
-from replica.metadata.delegation import facade
-from replica.metadata.errors import WrongState
-from replica.metadata.model import Change, Kind, Promotion, Ref
-from replica.metadata.storage.database import PREFIX, select_prefix
-from replica.metadata.storage.keys import Keys
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.run import Run
+from synod.metadata.backup import api as backups
+from synod.metadata.bulk_load import Load
+from synod.metadata.delegation import facade
+from synod.metadata.errors import WrongState
+from synod.metadata.model import Change, Kind, Promotion, Ref
+from synod.metadata.storage.database import PREFIX, select_prefix
+from synod.metadata.storage.keys import Keys
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.sync_run import SyncRun
+from synod.metadata.tracking.run import Run
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Cache, Data
+    from synod.datasets.content import Cache, Data
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -11,27 +11,27 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Self, overload
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
-from replica.datasets.interfaces import OpenedVersion
-from replica.metadata.delegation import delegate, facade, forward
-from replica.metadata.errors import WrongState
-from replica.metadata.lifecycle.outputs import Output
-from replica.metadata.model import COMPLETE, Artifact, Ref, Version
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.processes.cells import CELLS
-from replica.metadata.tracking.processes.failures import as_exception
-from replica.metadata.tracking.processes.owner import Owner
-from replica.metadata.tracking.processes.signals import SIGTERM
-from replica.metadata.tracking.processes.worker import Participant
-from replica.metadata.tracking.recorder import Recorder
-from replica.metadata.tracking.run import NOT_STARTED, Run
-from replica.metadata.tracking.starter import RunStarter
 from replica.text.asset_names import split_name
+from synod.datasets.interfaces import OpenedVersion
+from synod.metadata.delegation import delegate, facade, forward
+from synod.metadata.errors import WrongState
+from synod.metadata.lifecycle.outputs import Output
+from synod.metadata.model import COMPLETE, Artifact, Ref, Version
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.tracking.processes.cells import CELLS
+from synod.metadata.tracking.processes.failures import as_exception
+from synod.metadata.tracking.processes.owner import Owner
+from synod.metadata.tracking.processes.signals import SIGTERM
+from synod.metadata.tracking.processes.worker import Participant
+from synod.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.run import NOT_STARTED, Run
+from synod.metadata.tracking.starter import RunStarter
 
 P = ParamSpec("P")
 
 
 class SyncMetadata(Protocol):
-    """What a run needs of `replica.metadata.Metadata`."""
+    """What a run needs of `synod.metadata.Metadata`."""
 
     store: Store
 

@@ -13,10 +13,10 @@ from typing import Final, TypeAlias
 import msgspec
 
 from replica.client import Put
-from replica.metadata.backend import Backend
-from replica.metadata.objects.past_reader import backfill_past_states
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import LAYOUT
+from synod.metadata.backend import Backend
+from synod.metadata.objects.past_reader import backfill_past_states
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.keys import LAYOUT
 
 Step: TypeAlias = Callable[[Backend, bytes], AsyncIterator[bytes]]
 """Converts what follows a cursor, which is empty at first, and yields the next cursor after each batch."""

@@ -15,10 +15,10 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
-from replica.cli import main
 from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of
 from replica.storage.recovery import open_storage
+from synod.cli import main
 from tests.support.clusters import wait_caught_up
 from tests.support.marks import slow
 

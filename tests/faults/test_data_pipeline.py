@@ -4,7 +4,7 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 from tests.support.clusters import wait_for_leader
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
@@ -33,8 +33,8 @@ def kill_leader(cluster):
 
 @pytest.mark.timeout(300)
 def test_lineage_links_the_data_its_findings_and_a_model_trained_without_the_wrong_rows(cluster, tmp_path):
-    from replica.datasets.detection import annotate, detect, wrong_rows
-    from replica.datasets.inspection import Records, inspect, words
+    from synod.datasets.detection import annotate, detect, wrong_rows
+    from synod.datasets.inspection import Records, inspect, words
 
     clean = orders()
     dirty = with_errors(clean)

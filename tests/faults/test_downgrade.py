@@ -13,11 +13,11 @@ from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.commands.upgrade import upgrade
 from deploy.configuration.node_config import render
-from replica.cli import main
 from replica.client import PermissionDenied, Unauthenticated, Unsupported, connect
 from replica.client.auth import SignIns
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
+from synod.cli import main
 from tests.support.oidc import CLIENT_ID, oidc_provider
 from tests.support.releases import (
     LAST_AT_LEVEL_2,

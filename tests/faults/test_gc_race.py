@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from replica.datasets.content.storage.sources import local_path
-from replica.metadata.backend import Backend
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata.backend import Backend
 from tests.support.space import fetch
 from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica
 
@@ -22,7 +22,7 @@ STEPS = 6
 COMMON = f"""
 import random
 from contextlib import suppress
-from replica.metadata import PartlyDeleted
+from synod.metadata import PartlyDeleted
 from tests.support.space import fetch
 
 STEPS, rng = {STEPS}, random.Random(os.environ["SEED"])

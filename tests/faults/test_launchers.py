@@ -56,7 +56,7 @@ def test_a_rank_alone_resumes_the_run_of_a_rank_0(lab, ending):  # noqa: F811
     lab.md.tag(failed, {"synod.rank": "0"})
     training = lab.start(
         f"""
-        from replica.metadata.tracking.processes import ranks
+        from synod.metadata.tracking.processes import ranks
         ranks.JOIN_TIMEOUT_S = 0.1
         with synod.start_run(resume={failed}, params=dict(lr=0.1), exit_timeout_s={timeout_s}) as run:
             assert run.id == run.execution.id == {failed}

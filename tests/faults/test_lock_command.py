@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from replica.cli.coordination import LOST
 from replica.client import connect
+from synod.cli.coordination import LOST
 from tests.support.replica_process import replica_process
 
 pytestmark = [
@@ -23,7 +23,7 @@ SLOW_TO_STOP = 'trap "echo stopping; read line; exit 9" TERM HUP USR1; echo star
 
 WRAPPER = """
 import signal
-from replica.cli import main
+from synod.cli import main
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits it as ignored
 main()

@@ -13,8 +13,8 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.check import check
+from synod.metadata import Metadata
+from synod.metadata.check import check
 from tests.support import metadata_writers
 
 

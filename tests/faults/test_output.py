@@ -40,7 +40,7 @@ def test_the_command_follows_a_run_to_its_traceback(node):
     )
     run = training.read_line()
     assert training.read_line() == "child from-the-environment"
-    command = [sys.executable, "-m", "replica.cli", "md", "logs", run, "--follow"]
+    command = [sys.executable, "-m", "synod.cli", "md", "logs", run, "--follow"]
     with subprocess.Popen(command, env=node.environment, stdout=subprocess.PIPE, text=True) as follower:
         try:
             assert [follower.stdout.readline() for _ in range(2)] == [f"{run}\n", "child REDACTED\n"]

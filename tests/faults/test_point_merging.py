@@ -8,15 +8,15 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.check import check
+from synod.metadata import Metadata
+from synod.metadata.check import check
 
 METRICS = 60
 """So many that a merge takes several transactions."""
 
 TRAINING = f"""
 import itertools, sys, synod
-from replica.metadata.metrics import merger
+from synod.metadata.metrics import merger
 merger.TAIL_WEIGHT = 100
 url, identity, first = sys.argv[1], *map(int, sys.argv[2:])
 with synod.Metadata(synod.connect(url, timeout_s=60)).resume(identity, step=first) as run:

@@ -21,9 +21,9 @@ from deploy.administration import admin
 from deploy.commands.top import counters_of
 from deploy.local_cluster.directory import CERTIFICATES
 from replica import __version__
-from replica.cli import main
 from replica.client import connect
 from replica.node.maintenance.housekeeping import ISOLATED_S
+from synod.cli import main
 from tests.support.etcd_tools import needs_etcd
 from tests.support.nodes import eventually
 from tests.support.releases import RELEASE_0_8, released_sources, run_cli

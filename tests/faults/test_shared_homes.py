@@ -59,7 +59,7 @@ class Host:
         return self._cleanup.enter_context(closing(Training(path, self._environment | variables, self._launcher)))
 
     def command(self, *arguments):
-        command = [*self._launcher, sys.executable, "-m", "replica.cli", *arguments]
+        command = [*self._launcher, sys.executable, "-m", "synod.cli", *arguments]
         return subprocess.run(
             command, env=self._environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )

@@ -101,8 +101,8 @@ def test_sigterm_uploads_the_last_media_of_the_owner_and_of_a_worker(lab):
 def test_sigterm_ends_a_process_that_was_writing_a_log_message_while_an_upload_fails(lab):
     training = lab.start("""
         import logging
-        from replica.metadata.tracking.artifacts import file_queue
-        from replica.metadata.tracking.processes import owner
+        from synod.metadata.tracking.artifacts import file_queue
+        from synod.metadata.tracking.processes import owner
 
         def fail(*arguments):
             raise OSError("the storage is down")
@@ -122,7 +122,7 @@ def test_sigterm_ends_a_process_that_was_writing_a_log_message_while_an_upload_f
 
 def test_sigterm_ends_a_process_that_was_writing_media_to_the_spool(lab):
     training = lab.start("""
-        from replica.metadata.tracking.artifacts import file_queue
+        from synod.metadata.tracking.artifacts import file_queue
 
         def terminate(log, number):
             with log._lock:
@@ -353,7 +353,7 @@ def test_a_rank_on_another_host_uploads_for_itself_also_after_the_owner_has_ende
 def test_a_long_lived_worker_releases_the_runs_that_have_ended(lab):
     training = lab.start("""
         import pickle, threading
-        from replica.metadata.tracking.processes import worker
+        from synod.metadata.tracking.processes import worker
         worker.IDLE_S = 0.1
         for _ in range(3):
             with synod.start_run() as run:

@@ -23,10 +23,10 @@ from deploy.administration import admin, etcd
 from deploy.commands.top import counters_of
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.metadata import Metadata
-from replica.metadata.check import check as check_metadata
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION, read_identity
 from replica.verification import Verdict, check
+from synod.metadata import Metadata
+from synod.metadata.check import check as check_metadata
 from tests.support import metadata_writers
 from tests.support.load import IncrementClient
 from tests.support.nodes import RawSession, RequestRejected, eventually

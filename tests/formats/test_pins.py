@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata, WrongLayout
+from synod.metadata import Metadata, WrongLayout
 
 SAMPLE = Path(__file__).parent / "metadata/pins-1.json"
 """The protected keys, in hexadecimal, after ``net@production`` has moved from version 1 to 2."""

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import read_results
-from replica.cli.simulate import simulate
 from replica.system import dask_pool
+from synod.cli.simulate import simulate
 from tests.support.nodes import free_addresses
 
 distributed = pytest.importorskip("distributed", reason="the extra `dask` is not installed")

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.results import read_results
-from replica.cli import main
+from synod.cli import main
 from tests.support.marks import slow
 from tests.support.packages import PACKAGES, install
 
@@ -39,7 +39,7 @@ def run(environment: dict[str, str], *command: str) -> str:
 @pytest.mark.heavy
 def test_the_simulator_finds_the_protocol_and_lists_its_checks(environment):
     output = run(
-        environment, *("replica.cli", "simulate", "--protocol", "partitioned", "--seeds", "0:2", "--faults", "crashes")
+        environment, *("synod.cli", "simulate", "--protocol", "partitioned", "--seeds", "0:2", "--faults", "crashes")
     )
     assert "2 runs" in output
     assert "one order per key" in output
@@ -83,7 +83,7 @@ def test_a_suite_measures_and_verifies_the_protocol_by_entry_point_and_by_path(e
     (tmp_path / "own.toml").write_text(SUITE)
     output = run(
         environment if protocol == "partitioned" else dict(os.environ),
-        *("replica.cli", "bench", "suite", str(tmp_path / "own.toml"), "--protocol", protocol),
+        *("synod.cli", "bench", "suite", str(tmp_path / "own.toml"), "--protocol", protocol),
         *("--no-ceilings", "--into", str(tmp_path / "results")),
     )
     results = read_results(tmp_path / "results")

@@ -28,7 +28,7 @@ def traps(tmp_path, monkeypatch):
 
 
 def synod(*arguments):
-    done = subprocess.run(python_command("-m", "replica.cli", *arguments), capture_output=True, text=True, check=False)
+    done = subprocess.run(python_command("-m", "synod.cli", *arguments), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -4,7 +4,7 @@ import contextlib
 from dataclasses import dataclass
 
 import synod
-from replica.metadata.transfer import export, import_records
+from synod.metadata.transfer import export, import_records
 from tests.laws.jobs import Job, Launch, pick
 from tests.model import internals
 

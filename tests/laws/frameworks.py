@@ -46,14 +46,14 @@ def _integration(name):
     """Return a logger's module as a new process finds it, without the folds and trainings of earlier jobs."""
     module = _load(name)
     getattr(module, "_UNFINISHED", set()).clear()
-    getattr(sys.modules.get("replica.integrations.folds"), "_FINISHED", {}).clear()
+    getattr(sys.modules.get("synod.integrations.folds"), "_FINISHED", {}).clear()
     return module
 
 
 @functools.cache
 def _load(name):
     """Load a private copy of a logger's module, on top of the stand-ins."""
-    spec = importlib.util.find_spec(f"replica.integrations.{name}")
+    spec = importlib.util.find_spec(f"synod.integrations.{name}")
     with pytest.MonkeyPatch.context() as patch:
         for each, stand_in in _MODULES.items():
             patch.setitem(sys.modules, each, stand_in)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from replica.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow import MlflowStore
 from tests.laws.events import Continue, Detach, Evaluate, Maintain, Move, Promote, Sync, play, spooled_processes
 from tests.laws.frameworks import TRAINERS
 from tests.laws.jobs import HOSTS, Job, Launch, jobs, pick

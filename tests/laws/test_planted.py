@@ -4,10 +4,10 @@ import hypothesis
 import pytest
 from msgspec.structs import replace
 
-from replica.metadata.attempts.starter import AttemptStarter
-from replica.metadata.metrics.archive import PointArchive
-from replica.metadata.tracking.upload.backfill import Backfill
-from replica.metadata.transfer.resumed_runs import ResumedRunLoader
+from synod.metadata.attempts.starter import AttemptStarter
+from synod.metadata.metrics.archive import PointArchive
+from synod.metadata.tracking.upload.backfill import Backfill
+from synod.metadata.transfer.resumed_runs import ResumedRunLoader
 from tests.laws import test_laws as laws
 from tests.model.planted import PlantedBug
 

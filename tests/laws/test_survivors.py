@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 import synod
-from replica.metadata.model import is_deleted
+from synod.metadata.model import is_deleted
 from tests.laws.test_laws import FRESH_EXAMPLES, law
 from tests.model.clusters import in_process
 from tests.model.drivers import REJECTIONS

@@ -13,9 +13,9 @@ import pytest
 import uvloop
 
 import synod
-from replica.metadata import AsyncMetadata
-from replica.metadata.attempts import starter as attempts
-from replica.metadata.check import check
+from synod.metadata import AsyncMetadata
+from synod.metadata.attempts import starter as attempts
+from synod.metadata.check import check
 from tests.model import clusters, internals
 from tests.model.drivers import CommandLine, Rejected
 from tests.model.world import TIMEOUT_S

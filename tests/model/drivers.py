@@ -10,10 +10,10 @@ import httpx
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md import group
-from replica.console import create_app
-from replica.metadata.index import engine
 from replica.system.platforms import home
+from synod.cli.md import group
+from synod.console import create_app
+from synod.metadata.index import engine
 from tests.support.index_faults import IndexFiles
 
 MLFLOW = "/api/2.0/mlflow/"

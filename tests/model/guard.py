@@ -5,10 +5,10 @@ import re
 from unittest import mock
 
 import synod
-from replica.cli.md import group
-from replica.console import Settings, create_app
-from replica.console.editing import actions, run_actions
-from replica.console.mlflow.presigned import PresignedTransfers
+from synod.cli.md import group
+from synod.console import Settings, create_app
+from synod.console.editing import actions, run_actions
+from synod.console.mlflow.presigned import PresignedTransfers
 
 READS = "it writes nothing"
 

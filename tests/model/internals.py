@@ -8,13 +8,13 @@ from unittest import mock
 import replica.client
 from replica.client.errors import Compacted, LeaseUnknown
 from replica.kv.operations import Get, Got, Range, Ranged
-from replica.metadata.backend import Backend
-from replica.metadata.metrics import rows, tail_summaries
-from replica.metadata.storage.keys import trailing_id
-from replica.metadata.tracking import connections
-from replica.metadata.tracking.artifacts.file_queue import FileQueue
-from replica.metadata.tracking.capture import output_capture
-from replica.metadata.tracking.processes import owner, worker
+from synod.metadata.backend import Backend
+from synod.metadata.metrics import rows, tail_summaries
+from synod.metadata.storage.keys import trailing_id
+from synod.metadata.tracking import connections
+from synod.metadata.tracking.artifacts.file_queue import FileQueue
+from synod.metadata.tracking.capture import output_capture
+from synod.metadata.tracking.processes import owner, worker
 
 NEVER_S = 86_400.0
 
@@ -98,7 +98,7 @@ def kill_sweep(md, prefix, writes):
         with contextlib.suppress(_Killed):
             await backend.sweeper.sweep()
 
-    with mock.patch("replica.metadata.metrics.rewrite.WRITES_MAX", 8):  # a transaction for each metric
+    with mock.patch("synod.metadata.metrics.rewrite.WRITES_MAX", 8):  # a transaction for each metric
         md.store.call(sweep)
     return delayed
 

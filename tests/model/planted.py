@@ -6,11 +6,11 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.index.changes import ChangeParser
-from replica.metadata.metrics.truncation import PointTruncator
-from replica.metadata.space.garbage import FileGroup
-from replica.metadata.space.planner import Planner
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.index.changes import ChangeParser
+from synod.metadata.metrics.truncation import PointTruncator
+from synod.metadata.space.garbage import FileGroup
+from synod.metadata.space.planner import Planner
 
 
 class PlantedBug(NamedTuple):

@@ -3,8 +3,8 @@
 import click
 
 import synod
-from replica.cli.md import group
-from replica.console.editing import actions
+from synod.cli.md import group
+from synod.console.editing import actions
 from tests.model.copies.rules import RULES as COPY_RULES
 from tests.model.guard import calls_with_reasons, public_calls
 from tests.model.rules import RULES

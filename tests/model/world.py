@@ -7,7 +7,7 @@ import shutil
 import uuid
 
 import synod
-from replica.console import Settings
+from synod.console import Settings
 from tests.model import internals
 from tests.model.drivers import REJECTIONS, CommandLine, Console, Recording
 from tests.model.model import Model

@@ -7,12 +7,12 @@ from contextlib import suppress
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.consensus.abd.planted import planted
 from replica.consensus.registry import find_protocol
 from replica.simulation import SimulationFailure, run
 from replica.simulation.diagram import render_diagram
 from replica.simulation.environment.timeline import Timeline
+from synod.cli import main
 
 
 def data_of(page):

@@ -118,7 +118,7 @@ def test_the_commands_print_what_the_guide_shows(directory):
     for command, shown in sessions():
         words, _, comment = command.partition("  # ")
         program, *arguments = shlex.split(words)
-        done = execute(directory, sys.executable, "-m", "replica.cli" if program == "synod" else program, *arguments)
+        done = execute(directory, sys.executable, "-m", "synod.cli" if program == "synod" else program, *arguments)
         output = done.stdout + done.stderr
         assert done.returncode == int("exit status 1" in comment), f"{command}\n{output[-2000:]}"
         for fragment in [fragment for line in shown for fragment in line.split("…")]:

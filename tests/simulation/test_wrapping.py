@@ -48,7 +48,7 @@ def execute(site, command):
     words = shlex.split(command)
     assert words.pop(0) == "synod"
     return subprocess.run(
-        [sys.executable, "-m", "replica.cli", *words],
+        [sys.executable, "-m", "synod.cli", *words],
         env={**os.environ, "PYTHONPATH": f"{site}:{ROOT}"},
         cwd=site,
         capture_output=True,

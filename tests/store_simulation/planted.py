@@ -17,13 +17,13 @@ from replica.driver.link_tracker import LinkTracker
 from replica.gateways.barrier import ReadBarrier
 from replica.kv.operations import Transaction
 from replica.kv.sessions import Session
-from replica.metadata.assets.promotion_log import PromotionLog
-from replica.metadata.tracking.upload import uploader
 from replica.node.administration.planning import ChangePlanner
 from replica.node.cluster import peer_reports
 from replica.node.leader.lease_expiry import LeaseExpiry
 from replica.storage.log import log, wal
 from replica.transport.links import PeerLink
+from synod.metadata.assets.promotion_log import PromotionLog
+from synod.metadata.tracking.upload import uploader
 
 
 class Bug(NamedTuple):

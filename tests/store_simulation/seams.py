@@ -28,7 +28,7 @@ PAGE_KEYS = 2
 
 LAZY_MODULES = (
     "replica.gateways.etcd.gateway",
-    "replica.metadata.fluent",
+    "synod.metadata.fluent",
     "replica.client.transport.admin",
     "replica.wire.v1.peer_pb2_grpc",
 )

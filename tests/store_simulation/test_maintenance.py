@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from replica.metadata import AsyncMetadata
 from replica.rpc import RpcError
+from synod.metadata import AsyncMetadata
 
 from . import faults
 from .cluster import start_cluster

@@ -2,7 +2,7 @@
 
 import click
 
-from replica.cli import main
+from synod.cli import main
 
 
 def parse_command(arguments):

@@ -66,7 +66,7 @@ class ComposeProcesses:
 
     def _start(self, *services: str) -> None:
         for service in services:
-            command = [sys.executable, "-m", "replica.cli", *self._services[service]["command"]]
+            command = [sys.executable, "-m", "synod.cli", *self._services[service]["command"]]
             variables = os.environ | self._variables(service)
             self._processes[service] = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL)
 

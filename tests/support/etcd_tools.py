@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from replica.cli import main
 from replica.gateways.etcd import bolt
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.cli import main
 from tests.support.etcd import call, running_etcd
 
 needs_etcd = pytest.mark.skipif(

@@ -5,9 +5,9 @@ import itertools
 import re
 from pathlib import Path
 
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.artifacts.tree_downloads import TreeSelector
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelector
 from tests.support.mlflow_routes import API, FILES
 
 

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 
 from replica.client import Conflict, Indefinite, NotCommitted, Unavailable, connect
-from replica.metadata import AliasMoved, AlreadyExists, Metadata, MetadataError
+from synod.metadata import AliasMoved, AlreadyExists, Metadata, MetadataError
 
 NAMES = 12
 """The number of names that all writers contend for."""

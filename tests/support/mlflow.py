@@ -47,7 +47,7 @@ def run_script(python, script, tracking_uri, *arguments, cwd, **environment):
 @contextlib.contextmanager
 def console_process(endpoints, artifacts, *options):
     """Run ``synod console`` on a free port. Yields the process, whose ``url`` has no trailing slash."""
-    command = [sys.executable, "-P", "-m", "replica.cli", "console", "--endpoints", endpoints, "--until-input-ends"]
+    command = [sys.executable, "-P", "-m", "synod.cli", "console", "--endpoints", endpoints, "--until-input-ends"]
     command += ["--artifacts", str(artifacts), "--port", "0", "--timeout", "30", *options]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:

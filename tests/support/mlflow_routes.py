@@ -9,13 +9,13 @@ from typing import NamedTuple
 
 import httpx
 
-from replica.console import Settings, create_app
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import RunTrees
-from replica.console.mlflow.api import MlflowApi
 from replica.kv.operations import Add
-from replica.metadata.storage.file_paths import prefix_tag
-from replica.metadata.storage.serials import BLOCK_SERIALS
+from synod.console import Settings, create_app
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import RunTrees
+from synod.console.mlflow.api import MlflowApi
+from synod.metadata.storage.file_paths import prefix_tag
+from synod.metadata.storage.serials import BLOCK_SERIALS
 from tests import counts
 from tests.support.traces import V3, export_request, feedback, location, span, summary
 

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from deploy import Cluster
-from replica.cli import main
+from synod.cli import main
 from tests.support.docs import Example, examples, is_shown
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 

@@ -22,9 +22,9 @@ import msgspec
 
 from replica.client import Store
 from replica.kv.operations import Got, Ranged
-from replica.metadata.index import engine
-from replica.metadata.metrics import sweeper
-from replica.metadata.tracking.processes import owner
+from synod.metadata.index import engine
+from synod.metadata.metrics import sweeper
+from synod.metadata.tracking.processes import owner
 
 IDLE_ITERATIONS = 24
 """Event loop iterations without a new request, after which every caller is taken to be waiting."""

@@ -14,9 +14,9 @@ from replica.client.session.connection import Connection
 from replica.client.session.frames import ENCODER, decode_results
 from replica.kv import batches
 from replica.kv.operations import Failed, Get, Range
-from replica.metadata.tracking.capture import provenance
 from replica.node.embedded import EmbeddedStream
 from replica.storage import recovery
+from synod.metadata.tracking.capture import provenance
 from tests.support.worker_tuning import WAL_BYTES
 
 _send_read = Connection.submit_read_for

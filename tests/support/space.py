@@ -4,8 +4,8 @@ import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 
-from replica.datasets.content import Cache, download
-from replica.metadata.mlflow.store import MlflowStore
+from synod.datasets.content import Cache, download
+from synod.metadata.mlflow.store import MlflowStore
 
 
 def contents(root):

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 import synod
 from replica.access.teams import team_prefix
-from replica.cli import main
+from synod.cli import main
 from tests.integration.console.support import served
 from tests.support.mlflow_routes import API
 from tests.support.nodes import shared_nodes
@@ -80,7 +80,7 @@ class TeamSite:
 def team_site(directory, monkeypatch):
     monkeypatch.chdir(directory)
     monkeypatch.delenv("SYNOD_DATA_FOLDER", raising=False)
-    monkeypatch.setattr("replica.datasets.content.storage.console_client.BACKOFF_INITIAL_S", 0.001)
+    monkeypatch.setattr("synod.datasets.content.storage.console_client.BACKOFF_INITIAL_S", 0.001)
     with shared_nodes(directory, 1) as endpoints, ExitStack() as stack:
         for name, value in {
             "ENDPOINTS": endpoints,

@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime
 
-from replica.metadata.traces.files import TraceFiles
-from replica.metadata.traces.model import Trace
+from synod.metadata.traces.files import TraceFiles
+from synod.metadata.traces.model import Trace
 
 V2, V3 = "/api/2.0/mlflow/", "/api/3.0/mlflow/"
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 import psutil
 
 import synod
-from replica.metadata.check import check
+from synod.metadata.check import check
 
 TIMEOUT_S = 90
 
@@ -103,7 +103,7 @@ class Workstation:
 
     def command(self, *arguments, status=0, **variables):
         done = subprocess.run(
-            [sys.executable, "-m", "replica.cli", *map(str, arguments), "--json"],
+            [sys.executable, "-m", "synod.cli", *map(str, arguments), "--json"],
             cwd=self.directory,
             env=self.environment | variables,
             capture_output=True,

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.uploads.files import register_upload
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.uploads.files import register_upload
 
 
 async def begin_upload(metadata, uri):

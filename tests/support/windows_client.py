@@ -33,7 +33,7 @@ def remove_posix():
 def command(*arguments, succeeds=True):
     from click.testing import CliRunner
 
-    from replica.cli import main
+    from synod.cli import main
 
     result = CliRunner().invoke(main, arguments, catch_exceptions=False)
     assert (result.exit_code == 0) == succeeds, (arguments, result.output)

@@ -14,12 +14,12 @@ PARSER = re.compile(r"""\.r?(?:partition|split|find|index)\(["']@["']|\bre\.\w+\
 OTHER_SYNTAXES = {
     "bench/shaping.py": "REGION@ADDRESS",
     "replica/backup/online.py": "PASSWORD@HOST",
-    "replica/cli/md/mlflow_export.py": "PASSWORD@HOST",
+    "synod/cli/md/mlflow_export.py": "PASSWORD@HOST",
     "replica/node/config/loading.py": "ADDRESS@REGION",
-    "replica/metadata/tracking/capture/output_text.py": "a terminal's escape sequences",
-    "replica/metadata/tracking/capture/redaction.py": "PASSWORD@HOST",
-    "replica/metadata/transfer/from_mlflow.py": "PASSWORD@HOST",
-    "replica/metadata/transfer/mlflow/postgresql_url.py": "PASSWORD@HOST",
+    "synod/metadata/tracking/capture/output_text.py": "a terminal's escape sequences",
+    "synod/metadata/tracking/capture/redaction.py": "PASSWORD@HOST",
+    "synod/metadata/transfer/from_mlflow.py": "PASSWORD@HOST",
+    "synod/metadata/transfer/mlflow/postgresql_url.py": "PASSWORD@HOST",
 }
 
 

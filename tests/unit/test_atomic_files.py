@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from deploy.commands.security import token
 from replica.files import atomic_files
 from replica.files.atomic_files import AtomicFile, write_atomically, write_locked
-from replica.metadata.transfer.files import exported_to
 from replica.storage.disk.files import write_file
+from synod.metadata.transfer.files import exported_to
 
 OTHER_USER = 65534
 

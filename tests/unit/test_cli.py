@@ -11,9 +11,9 @@ from click.testing import CliRunner
 
 import replica
 from deploy.commands.verify import _summary
-from replica.cli import CORE_COMMANDS, main
-from replica.cli.lazy import DEBUG_VARIABLE, LazyGroup
 from replica.wire.v1.admin_pb2 import VerifiedReplica, VerifyReply
+from synod.cli import CORE_COMMANDS, main
+from synod.cli.lazy import DEBUG_VARIABLE, LazyGroup
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_version_as_json_is_one_object(runner):
 
 def test_version_loads_neither_grpc_nor_the_rest_of_the_store():
     program = (
-        "import sys; from replica.cli import main; main(['version'], standalone_mode=False);"
+        "import sys; from synod.cli import main; main(['version'], standalone_mode=False);"
         "heavy = {'grpc', 'google.protobuf', 'lmdb', 'uvloop', 'asyncio', 'replica.node', 'replica.client'};"
         "print('loaded:', *sorted(heavy & sys.modules.keys()))"
     )
@@ -75,7 +75,7 @@ def test_version_loads_neither_grpc_nor_the_rest_of_the_store():
 
 def test_the_installed_program_runs():
     result = subprocess.run(
-        [sys.executable, "-c", "from replica.cli import main; main()", "version", "--json"],
+        [sys.executable, "-c", "from synod.cli import main; main()", "version", "--json"],
         capture_output=True,
         text=True,
         check=True,
@@ -208,7 +208,7 @@ def test_completion_tolerates_unknown_and_unavailable_commands(group, words, inc
 
 
 def test_help_imports_no_commands_module():
-    program = "import sys; from replica.cli import main; main(['--help'], standalone_mode=False); print(*sys.modules)"
+    program = "import sys; from synod.cli import main; main(['--help'], standalone_mode=False); print(*sys.modules)"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     modules = {target.partition(":")[0] for target in CORE_COMMANDS.values()} | {"bench", "deploy"}
     assert "Set KEY to VALUE." in result.stdout

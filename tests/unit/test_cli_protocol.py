@@ -5,8 +5,8 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from replica.cli.protocol import protocol
-from replica.cli.protocol_sizes import parts_of
+from synod.cli.protocol import protocol
+from synod.cli.protocol_sizes import parts_of
 
 PROTOCOL = '''"""What it is.
 

@@ -8,8 +8,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.cli.simulate import FAULT_PROFILES
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import BUILT_IN, find_protocol
@@ -17,6 +15,8 @@ from replica.simulation import Controls, SimulationFailure, plan_of, run
 from replica.simulation.invariants.registry import default_checker_name
 from replica.simulation.plan import PROFILES
 from replica.simulation.replay import protocol_arguments, with_planted_bugs
+from synod.cli import main
+from synod.cli.simulate import FAULT_PROFILES
 
 
 @pytest.fixture
@@ -250,7 +250,7 @@ def test_a_protocol_that_wraps_another_uses_its_invariant_checker():
 
 
 def test_clock_jumps_are_not_expected_once_an_option_turns_leases_on(synod, monkeypatch):
-    monkeypatch.setattr("replica.cli.simulate.COVERAGE_RUNS", 1)
+    monkeypatch.setattr("synod.cli.simulate.COVERAGE_RUNS", 1)
     done = synod("--protocol", "craq", "--option", "view_lease_s=1", "--seeds", "0:1", "--operations", "30")
     assert "never covered" in done.output
     assert "clock jump" not in done.output

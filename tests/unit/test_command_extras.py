@@ -12,7 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from replica.cli import main
+from synod.cli import main
 from tests.support.imports import ImportGraph
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,22 +36,22 @@ COMMANDS = {
 
 FEATURES = {
     "deploy.security.certificates:CertificateAuthority": ("certs", "security"),
-    "replica.console.artifacts.s3:": ("data", "datasets"),
-    "replica.console.pages.data:_read_data": ("data", "explore-data"),
-    "replica.console.auth.identity_provider:": ("oidc", "single-sign-on"),
+    "synod.console.artifacts.s3:": ("data", "datasets"),
+    "synod.console.pages.data:_read_data": ("data", "explore-data"),
+    "synod.console.auth.identity_provider:": ("oidc", "single-sign-on"),
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
     "replica.system.dask_pool:DaskPool": ("dask", "many-hosts"),
-    "replica.datasets.content.data:Data": ("data", "datasets"),
-    "replica.datasets.content.publishing.file_store:_put": ("data", "datasets"),
+    "synod.datasets.content.data:Data": ("data", "datasets"),
+    "synod.datasets.content.publishing.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
-    "replica.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
-    "replica.metadata.to_mlflow.job:": ("mlflow", "leave-for-mlflow"),
-    "replica.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),
-    "replica.metadata.tracking.artifacts.images:to_array": ("data", "media"),
-    "replica.metadata.tracking.artifacts.media:encode_histogram": ("data", "media"),
-    "replica.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
-    "replica.metadata.transfer.parquet:": ("data", "import"),
-    "replica.metadata.transfer.tensorboard.job:": ("tensorboard", "media"),
+    "synod.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
+    "synod.metadata.to_mlflow.job:": ("mlflow", "leave-for-mlflow"),
+    "synod.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),
+    "synod.metadata.tracking.artifacts.images:to_array": ("data", "media"),
+    "synod.metadata.tracking.artifacts.media:encode_histogram": ("data", "media"),
+    "synod.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
+    "synod.metadata.transfer.parquet:": ("data", "import"),
+    "synod.metadata.transfer.tensorboard.job:": ("tensorboard", "media"),
 }
 """The same for code that only an option or a kind of input reaches."""
 

@@ -9,10 +9,10 @@ from click.testing import CliRunner
 
 import synod
 from deploy import Cluster
-from replica.cli import main
-from replica.cli.arguments import Duration
-from replica.metadata.lifecycle.trash import set_experiment_deleted
-from replica.metadata.model import SERIAL_BITS
+from synod.cli import main
+from synod.cli.arguments import Duration
+from synod.metadata.lifecycle.trash import set_experiment_deleted
+from synod.metadata.model import SERIAL_BITS
 
 TIME_NAME = re.compile(r"_m?s$|seconds|hours|days|timeout|ttl|expires|interval|delay")
 

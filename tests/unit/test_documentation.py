@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from replica.cli import main
+from synod.cli import main
 from tests.support.docs import split_session
 
 ROOT = Path(__file__).resolve().parents[2]

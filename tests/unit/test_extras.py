@@ -74,7 +74,7 @@ def test_several_missing_extras_are_one_command(monkeypatch):
 )
 def test_a_command_gives_the_advice_before_it_does_anything(arguments, module, name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    program = [sys.executable, "-c", f"import sys; sys.modules[{module!r}] = None; import replica.cli as c; c.main()"]
+    program = [sys.executable, "-c", f"import sys; sys.modules[{module!r}] = None; import synod.cli as c; c.main()"]
     done = subprocess.run([*program, *arguments.split()], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.endswith(f"{extras.install_command(name)}\n")

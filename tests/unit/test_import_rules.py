@@ -122,7 +122,7 @@ def test_a_pure_package_imports_only_what_it_is_allowed(package):
 def test_the_metadata_store_is_written_against_the_client_alone():
     """And against the vocabulary of operations, which is part of it, how text is read and shown, and extras."""
     allowed = (
-        "replica.metadata",
+        "synod.metadata",
         "replica.client",
         "replica.kv.operations",
         "replica.text.output",
@@ -138,9 +138,9 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.ownership",
         "replica.files.scratch_files",
         "replica.access.teams",
-        "replica.datasets.interfaces",  # only names and protocols
+        "synod.datasets.interfaces",  # only names and protocols
     )
-    for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
+    for path in sorted((ROOT / "synod/metadata").rglob("*.py")):
         # These use the package that reads and writes data; the port of the local store names the client's frames.
         with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
         with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
@@ -148,11 +148,11 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         with_files |= {"tree_downloads.py", "logs.py", "pinned_files.py", "pinned_copies.py", "version_copier.py"}
         with_files |= {"copy_jobs.py", "protected_aliases.py"}
         door = (
-            ("replica.datasets.content",)
+            ("synod.datasets.content",)
             if path.name in with_files or path.parent.name in {"backup", "traces", "to_mlflow"}
             else ()
         )
-        door += ("replica.datasets.inspection",) if path.match("examples/sql.py") else ()
+        door += ("synod.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path
@@ -214,7 +214,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
     [
         ("replica", {"click", "grpc", "lmdb", "msgspec", "uvloop"}),
         ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
-        ("replica.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
+        ("synod.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
         ("replica.driver.protocol_driver", {"grpc", "lmdb", "replica.storage", "uvloop"}),
         ("replica.kv", {"grpc", "lmdb", "uvloop"}),
@@ -222,7 +222,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
         ("replica.verification", {"grpc", "lmdb", "replica.kv", "uvloop"}),
         ("replica.client", {"lmdb", "prometheus_client", "replica.consensus", "replica.node", "uvloop"}),
         (
-            "replica.metadata",
+            "synod.metadata",
             {"lmdb", "optuna", "prometheus_client", "replica.consensus", "replica.node", "rich", "uvloop"},
         ),
         ("replica.rpc", {"grpc", "lmdb", "msgspec", "replica.consensus", "replica.wire", "uvloop"}),
@@ -237,8 +237,8 @@ def test_importing_a_package_loads_nothing_it_must_not(package, absent):
 
 def test_the_tools_for_data_sets_load_on_first_use():
     program = (
-        "import sys, synod; print('replica.datasets' in sys.modules, synod.exploration.diff.__name__, "
-        "'replica.datasets.detection' in sys.modules)"
+        "import sys, synod; print('synod.datasets' in sys.modules, synod.exploration.diff.__name__, "
+        "'synod.datasets.detection' in sys.modules)"
     )
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert result.stdout.split() == ["False", "diff", "False"]

@@ -88,7 +88,7 @@ def test_a_side_effect_is_found(condition):
 
 def test_commands_have_help():
     from deploy.commands.security import token
-    from replica.cli import main
+    from synod.cli import main
 
     assert main.help
     assert token.help

@@ -85,7 +85,7 @@ def test_a_missing_generated_file_is_reported(check_protos, tree):
     assert check_protos.differences(tree) == ["replica/wire/v1/peer_pb2.py: missing"]
 
 
-@pytest.mark.parametrize("package", ["replica.node", "replica.metadata", "deploy"])
+@pytest.mark.parametrize("package", ["replica.node", "synod.metadata", "deploy"])
 def test_objects_are_composed_and_not_built_from_chains_of_base_classes(package):
     """A class may specialize one class or interface of the project. Exception hierarchies are exempt."""
     chains = {}

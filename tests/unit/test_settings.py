@@ -11,9 +11,9 @@ from click.testing import CliRunner
 from deploy.cluster import Cluster
 from deploy.emulation.topology import load_topology
 from deploy.security.certificates import CertificateAuthority, CertificateError
-from replica.cli import main
-from replica.console import Settings
 from replica.extras import install_command
+from synod.cli import main
+from synod.console import Settings
 
 
 def synod(*arguments: str, **options):
@@ -44,11 +44,11 @@ def test_nan_is_rejected_by_numeric_options(arguments):
     [
         ("Metadata(connect('memory:')).draft('dataset', 'a', data={'a': [1]})", "pyarrow", "data"),
         ("Metadata(connect('memory:')).draft('dataset', 'a', data='file')", "numpy", "data"),
-        ("import_module('replica.datasets.inspection')", "numpy", "inspection"),
-        ("import_module('replica.datasets.detection')", "rapidfuzz", "detection"),
-        ("import_module('replica.integrations.optuna')", "optuna", "optuna"),
-        ("import_module('replica.metadata.examples.digits')", "sklearn", "examples"),
-        ("import_module('replica.cli').main(['data', 'read', 'a@1.0.0', '--endpoints', 'memory:'])", "numpy", "data"),
+        ("import_module('synod.datasets.inspection')", "numpy", "inspection"),
+        ("import_module('synod.datasets.detection')", "rapidfuzz", "detection"),
+        ("import_module('synod.integrations.optuna')", "optuna", "optuna"),
+        ("import_module('synod.metadata.examples.digits')", "sklearn", "examples"),
+        ("import_module('synod.cli').main(['data', 'read', 'a@1.0.0', '--endpoints', 'memory:'])", "numpy", "data"),
     ],
 )
 def test_a_missing_optional_dependency_names_its_extra(call, missing, extra):
@@ -56,7 +56,7 @@ def test_a_missing_optional_dependency_names_its_extra(call, missing, extra):
 sys.modules[{missing!r}] = None
 from importlib import import_module
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 """
     done = subprocess.run([sys.executable, "-c", program + call], capture_output=True, text=True, check=False)
     assert done.returncode == 1
@@ -162,7 +162,7 @@ def test_a_traceback_is_shown_only_with_synod_debug(monkeypatch, value, shows):
     def broken(*_):
         raise RuntimeError("broken")
 
-    monkeypatch.setattr("replica.cli.version.version", click.command()(broken))
+    monkeypatch.setattr("synod.cli.version.version", click.command()(broken))
     monkeypatch.setenv("SYNOD_DEBUG", value)
     assert isinstance(synod("version").exception, RuntimeError) == shows
 

@@ -3,9 +3,9 @@
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.node.config import LogConfig
 from replica.node.telemetry.logs import make_logger
+from synod.cli import main
 
 UNSAFE_TEXT = "esc\x1b[31m bidi\u202eabc\nError: two"
 

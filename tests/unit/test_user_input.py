@@ -10,13 +10,13 @@ from click.testing import CliRunner
 
 from deploy.configuration import layout
 from deploy.emulation.topology import TopologyError, load_topology
-from replica.cli import main
 from replica.client import InvalidArgument
 from replica.client.transport.addresses import Addresses
 from replica.client.transport.grpc import parse_endpoints
-from replica.metadata.transfer.files import TransferFileError, read_lines
 from replica.node.config import ConfigurationError, load_config
 from replica.verification.history import HistoryError, parse_history
+from synod.cli import main
+from synod.metadata.transfer.files import TransferFileError, read_lines
 
 TOPOLOGY = """summary = "Zürich"
 [regions]
@@ -214,7 +214,7 @@ def test_an_infinite_lease_is_rejected(seconds):
 
 
 def test_a_missing_module_names_the_extra():
-    from replica.cli.lazy import CommandUnavailableError, missing_extra
+    from synod.cli.lazy import CommandUnavailableError, missing_extra
 
     error = ModuleNotFoundError("No module named 'rich'", name="rich.console")
     assert "extra 'bench'" in str(CommandUnavailableError("bench", error))

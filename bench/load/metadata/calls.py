@@ -13,8 +13,8 @@ from bench.load.metadata.catalog import ALIAS, EXPERIMENT, PARAMS, VERSIONS, Cat
 from bench.load.metadata.console import ConsoleConnection, ResourceMissing
 from bench.load.metadata.ledger import RunLedger, metric_values
 from bench.workloads.config import Tracking
-from replica.metadata import Metadata, NotFound, SyncRun
-from replica.metadata.model import RUN_TYPE, now_ms
+from synod.metadata import Metadata, NotFound, SyncRun
+from synod.metadata.model import RUN_TYPE, now_ms
 
 PAGE: Final = 20
 """Runs that a search returns."""

@@ -13,9 +13,9 @@ import msgspec
 
 from bench.load.metadata.ledger import RunLedger, metric_values
 from bench.workloads.config import Tracking
-from replica.metadata import Metadata, SyncRun
-from replica.metadata.fluent import start_run
-from replica.metadata.model import RUN_TYPE
+from synod.metadata import Metadata, SyncRun
+from synod.metadata.fluent import start_run
+from synod.metadata.model import RUN_TYPE
 
 EXPERIMENT: Final = "bench"
 PARAMS: Final = {"lr": 0.01, "batch": 64, "optimizer": "adam", "layers": 4, "dropout": 0.1}

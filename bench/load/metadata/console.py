@@ -115,8 +115,8 @@ def _answer_parent() -> None:
 
 
 def main() -> None:
-    from replica.console import Settings  # needs the extra `console`
-    from replica.console.server import serve
+    from synod.console import Settings  # needs the extra `console`
+    from synod.console.server import serve
 
     url, prefix, artifacts, timeout_s = sys.argv[1:]
     threading.Thread(target=_answer_parent, daemon=True).start()

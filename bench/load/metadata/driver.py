@@ -22,8 +22,8 @@ from bench.load.metadata.ledger import RunLedger
 from bench.load.metadata.user import User
 from bench.workloads.calls import CALLS, WRITING_CALLS, call_sequence, needs_console
 from bench.workloads.config import Workload
-from replica.metadata import Metadata
-from replica.metadata.fluent import connect
+from synod.metadata import Metadata
+from synod.metadata.fluent import connect
 
 WARM_UP_THREADS: Final = 4
 """Users that connect at once. More would time out on a small machine."""

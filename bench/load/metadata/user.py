@@ -9,8 +9,8 @@ from bench.load.metadata.calls import ConsoleCalls, LibraryCalls, MlflowCalls, U
 from bench.load.metadata.console import ConsoleConnection
 from bench.workloads.calls import PRECEDING, WRITING_CALLS
 from replica.client import SynodError
-from replica.metadata import Metadata
-from replica.metadata.fluent import connect
+from synod.metadata import Metadata
+from synod.metadata.fluent import connect
 
 
 class User:

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect, connect_async
-from replica.metadata import AsyncMetadata, Metadata
-from replica.metadata.check import check
+from synod.metadata import AsyncMetadata, Metadata
+from synod.metadata.check import check
 
 BATCH: Final = 1000
 METRICS: Final = 4

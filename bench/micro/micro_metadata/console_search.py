@@ -26,8 +26,8 @@ from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
 from replica.system.children import python_command
+from synod.metadata import AsyncMetadata
 
 REPETITIONS: Final = 15
 WARM_UP_S: Final = 5.0
@@ -175,7 +175,7 @@ def _mlflow_request(connection: http.client.HTTPConnection, condition: str, orde
 @contextmanager
 def console_server(endpoints: str, *options: str) -> Iterator[Server]:
     """Run a console on a free port."""
-    arguments = python_command("-m", "replica.cli", "console", "--endpoints", endpoints, "--port", "0")
+    arguments = python_command("-m", "synod.cli", "console", "--endpoints", endpoints, "--port", "0")
     with subprocess.Popen([*arguments, "--timeout", "60", *options], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()

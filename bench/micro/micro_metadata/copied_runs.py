@@ -31,15 +31,15 @@ from replica.kv.long_keys import LongKeyStore
 from replica.kv.machine import StateMachine
 from replica.kv.restore import restore
 from replica.kv.store import Store
-from replica.metadata import Metadata
-from replica.metadata.fluent import start_run
-from replica.metadata.model import Artifact, Context
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.file_paths import hash_path, parse_path, to_location
-from replica.metadata.storage.keys import Keys, hexadecimal, leading_id, trailing_id
 from replica.storage.recovery import format_storage
 from replica.storage.snapshots.store import SnapshotStore
 from replica.system.children import python_command
+from synod.metadata import Metadata
+from synod.metadata.fluent import start_run
+from synod.metadata.model import Artifact, Context
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.file_paths import hash_path, parse_path, to_location
+from synod.metadata.storage.keys import Keys, hexadecimal, leading_id, trailing_id
 
 PREFIX: Final = "md/"
 EXPERIMENTS: Final = 10

@@ -28,8 +28,8 @@ from bench.micro.micro_metadata.mlflow_api import process_family
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from replica.client import connect
 from replica.client.artifact_roots import RootRecord, write_root
-from replica.metadata import fluent
-from replica.metadata.storage.artifact_root import PROBE_FILE
+from synod.metadata import fluent
+from synod.metadata.storage.artifact_root import PROBE_FILE
 
 _MLFLOW_CLIENT: Final = """
 import sys, mlflow

@@ -12,11 +12,11 @@ import httpx
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect_async
-from replica.console import Settings, create_app
 from replica.kv.operations import Got, Ranged
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import now_ms
 from replica.system.children import python_command
+from synod.console import Settings, create_app
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import now_ms
 
 RUNS: Final = 5
 METRICS: Final = 4

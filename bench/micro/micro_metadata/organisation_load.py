@@ -14,7 +14,7 @@ import msgspec
 from bench.micro.micro_metadata.paced_calls import TIMEOUT_S, Outcome, call_api, request, run_paced
 from bench.micro.micro_metadata.stored_runs import WIDE_METRICS, run_id_of
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 
 PROJECTS: Final = 20
 """Experiments that share the runs evenly. One more has `SMALL_RUNS`, and no training."""

@@ -18,7 +18,7 @@ from bench.micro.micro_metadata.organisation_load import PROJECTS, SMALL_RUNS, S
 from bench.micro.micro_metadata.paced_calls import TIMEOUT_S, call_api
 from bench.micro.micro_metadata.stored_runs import StoredRun, fill_postgresql, fill_synod, run_id_of, wide_runs
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 
 
 class System(NamedTuple):

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 from bench.micro.harness import running_cluster
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.query.lineage import Direction
 from replica.system.platforms import peak_resident_bytes
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.query.lineage import Direction
 
 LAYER: Final = 1000
 FAN: Final = 10

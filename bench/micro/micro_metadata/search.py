@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
+from synod.metadata import AsyncMetadata
 
 METRICS: Final = 10
 """Metrics of each run, with `STEPS` points each."""

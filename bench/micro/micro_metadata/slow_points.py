@@ -13,13 +13,13 @@ import psutil
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
-from replica.metadata.model import RUN_TYPE, now_ms
-from replica.metadata.storage.keys import LAYOUT, LAYOUT_2
 from replica.system.children import python_command
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
+from synod.metadata.model import RUN_TYPE, now_ms
+from synod.metadata.storage.keys import LAYOUT, LAYOUT_2
 
 CALLS: Final = ("native", "log-batch", "log-metric")
 
@@ -82,7 +82,7 @@ async def _measure_call(url: str, directory: Path, call: str, options: argparse.
             await asyncio.sleep(STATE_COMMIT_S)
             cost["bytes"] = _state_bytes(directory) / copies
             await store.compact(await md.revision())
-            defrag = python_command("-m", "replica.cli", "defrag", "--endpoints", url)
+            defrag = python_command("-m", "synod.cli", "defrag", "--endpoints", url)
             await asyncio.to_thread(subprocess.run, defrag, check=True, stdout=subprocess.DEVNULL)
             cost["compacted_bytes"] = _state_bytes(directory) / copies
         stored = sum(len(curve.points) for curve in await md.curves(await md.find(RUN_TYPE)))

@@ -14,15 +14,15 @@ import msgspec
 from bench.micro.micro_metadata.console_search import WRITERS
 from bench.micro.micro_metadata.scale import log
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.identifiers import default_artifact_uri
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, run_fields
-from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
-from replica.metadata.objects.params import write_params
-from replica.metadata.objects.spellings import parse_param
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata import AsyncMetadata
+from synod.metadata.identifiers import default_artifact_uri
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import ACTIVE, RunInfo
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, run_fields
+from synod.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
+from synod.metadata.objects.params import write_params
+from synod.metadata.objects.spellings import parse_param
+from synod.metadata.storage.transaction import TransactionBuilder
 
 START_MS: Final = 1_700_000_000_000
 

@@ -29,9 +29,9 @@ from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from replica.client import Store, SynodError, connect
 from replica.kv.retention import DEFAULT_KEEP_S
-from replica.metadata import Metadata
-from replica.metadata.model import RUN_TYPE, Execution
 from replica.system.children import python_command
+from synod.metadata import Metadata
+from synod.metadata.model import RUN_TYPE, Execution
 
 HEAP_MB_MAX: Final = 1000
 
@@ -89,7 +89,7 @@ class Operator:
         report.seconds, report.command_heap_mb = time.monotonic() - began, self._command_heap_mb
 
     def _synod(self, *arguments: object) -> None:
-        command = python_command("-m", "replica.cli", *map(str, arguments))
+        command = python_command("-m", "synod.cli", *map(str, arguments))
         with subprocess.Popen(command, stdout=2) as process:
             while process.poll() is None:
                 self._command_heap_mb = max(self._command_heap_mb, heap_mb(process.pid))

@@ -22,8 +22,8 @@ from bench.micro.micro_metadata.scale import log
 from bench.micro.micro_metadata.stored_runs import WIDE_METRICS
 from deploy import Cluster
 from replica.client import Store
-from replica.metadata import Metadata
-from replica.metadata.model import RUN_TYPE
+from synod.metadata import Metadata
+from synod.metadata.model import RUN_TYPE
 
 SECOND_PREFIX: Final = "lab/"
 """A small store beside the large one."""

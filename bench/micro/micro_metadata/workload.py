@@ -17,10 +17,10 @@ import msgspec
 
 from bench.workloads.config import load_workload
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.model import SERIAL_BITS, Artifact, Execution
-from replica.metadata.objects.writer import new_object
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.model import SERIAL_BITS, Artifact, Execution
+from synod.metadata.objects.writer import new_object
 
 RECENT: Final = 8
 """A caller logs to one of this many of its newest runs."""

@@ -33,7 +33,7 @@ def console_command(config: NodeConfig, client_port: int) -> list[str]:
         own = "localhost"
     endpoint = join_address(own, client_port)
     fixed = ["--endpoints", endpoint, "--host", host, "--port", str(port), "--until-input-ends"]
-    return python_command("-m", "replica.cli", "console", *fixed, *shlex.split(config.console.options))
+    return python_command("-m", "synod.cli", "console", *fixed, *shlex.split(config.console.options))
 
 
 async def supervise_console(config: NodeConfig, client_port: int, logger: Any) -> None:

@@ -1,6 +1,6 @@
 """Background process behind ``local:`` URLs: a single replica on loopback that exits when it is idle.
 
-`replica.metadata.tracking.local` starts it in the store's directory and hands it the lock and the owner record.
+`synod.metadata.tracking.local` starts it in the store's directory and hands it the lock and the owner record.
 The data directory is that of an embedded store, so ``file:DIRECTORY/data`` opens it too while no replica runs.
 """
 

@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from replica.cli.datasets.numbered_copies import save_copy
-from replica.datasets.detection.labels import NO, YES, column_name, parse_correction, parse_row_number, spellings
-from replica.datasets.detection.origin import Origin, read_origin
-from replica.datasets.detection.readers import read_rows
-from replica.datasets.detection.table import TableError
 from replica.files.textfiles import TextFileError, read_text
+from synod.cli.datasets.numbered_copies import save_copy
+from synod.datasets.detection.labels import NO, YES, column_name, parse_correction, parse_row_number, spellings
+from synod.datasets.detection.origin import Origin, read_origin
+from synod.datasets.detection.readers import read_rows
+from synod.datasets.detection.table import TableError
 
 QUESTIONS: Final = ("row", "column", "value", "wrong", "right")
 FINDINGS: Final = ("row", "column", "value", "probability", "suggestion")

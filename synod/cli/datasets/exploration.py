@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from replica.cli.datasets.read_options import printing_warnings
-from replica.cli.datasets.stores import open_metadata, open_version, record_option, recording
-from replica.cli.datasets.versions import content_errors
-from replica.cli.md.common import store_options
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.datasets.read_options import printing_warnings
+from synod.cli.datasets.stores import open_metadata, open_version, record_option, recording
+from synod.cli.datasets.versions import content_errors
+from synod.cli.md.common import store_options
 
 if TYPE_CHECKING:
-    from replica.datasets.exploration import ColumnProfile, Diff, Duplicate, Overlap, Profile
-    from replica.metadata import Metadata
+    from synod.datasets.exploration import ColumnProfile, Diff, Duplicate, Overlap, Profile
+    from synod.metadata import Metadata
 
 _split = click.option("--split", metavar="NAME", help="Only this split, such as train.")
 
@@ -46,7 +46,7 @@ def profile(
     Also names duplicates, and the samples that its splits share. A version without a table is profiled by its files.
     """
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
-        from replica.datasets import exploration
+        from synod.datasets import exploration
 
         data = open_version(metadata, version, split)
         found = exploration.profile(data, label=label, examples=limit)
@@ -82,7 +82,7 @@ def diff(
     Also compares their columns, and counts the samples that splits share or that moved to another split.
     """
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
-        from replica.datasets import exploration
+        from synod.datasets import exploration
 
         old, new = (open_version(metadata, each, split) for each in (before, after))
         found = exploration.diff(old, new, key=key, examples=limit)
@@ -90,7 +90,7 @@ def diff(
 
 
 def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, record: bool, as_json: bool) -> None:
-    from replica.datasets import exploration
+    from synod.datasets import exploration
 
     click.echo(json_text(msgspec.to_builtins(found)) if as_json else "\n".join(lines))
     if record:
@@ -98,7 +98,7 @@ def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, 
 
 
 def _table(*rows: Sequence[object]) -> list[str]:
-    from replica.cli.status import table
+    from synod.cli.status import table
 
     return [
         "",
@@ -107,7 +107,7 @@ def _table(*rows: Sequence[object]) -> list[str]:
 
 
 def _profile_lines(found: Profile, warnings: tuple[str, ...]) -> Iterator[str]:
-    from replica.datasets.content.tables.type_advice import stays_text
+    from synod.datasets.content.tables.type_advice import stays_text
 
     name = f"{found.version}, split {found.split}" if found.split else found.version
     yield printable(f"{name}: {found.count:,} {found.unit}, of which {found.duplicates:,} repeat another's content")

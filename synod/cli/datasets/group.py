@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.arguments import NumberRange, OutputPath
-from replica.cli.datasets.exploration import diff, profile
-from replica.cli.datasets.impact import impact
-from replica.cli.datasets.progress import progress_reporter
-from replica.cli.datasets.read_options import read_flags
-from replica.cli.datasets.repair import other_version_option, repair
-from replica.cli.datasets.reporting import short_cell, table_errors
-from replica.cli.datasets.stores import (
+from replica.text.output import json_text, printable
+from synod.cli.arguments import NumberRange, OutputPath
+from synod.cli.datasets.exploration import diff, profile
+from synod.cli.datasets.impact import impact
+from synod.cli.datasets.progress import progress_reporter
+from synod.cli.datasets.read_options import read_flags
+from synod.cli.datasets.repair import other_version_option, repair
+from synod.cli.datasets.reporting import short_cell, table_errors
+from synod.cli.datasets.stores import (
     open_metadata,
     open_version,
     protect_inputs,
@@ -24,15 +25,14 @@ from replica.cli.datasets.stores import (
     record_option,
     recording,
 )
-from replica.cli.datasets.versions import publish, read
-from replica.cli.md.common import store_options
-from replica.cli.summaries import SummaryGroup
-from replica.text.output import json_text, printable
+from synod.cli.datasets.versions import publish, read
+from synod.cli.md.common import store_options
+from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Data
-    from replica.datasets.detection.findings import Findings
-    from replica.datasets.detection.table import Table
+    from synod.datasets.content import Data
+    from synod.datasets.detection.findings import Findings
+    from synod.datasets.detection.table import Table
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
 
@@ -136,11 +136,11 @@ def check(
     if fail_on_violation and not constraints:
         raise click.UsageError("--fail-on-violation needs --constraints FILE")
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
-        from replica.cli.datasets import label_files
-        from replica.datasets.content.storage.sources import file_name
-        from replica.datasets.detection.detector import detect
-        from replica.datasets.detection.readers import read_table
-        from replica.datasets.detection.report import render_report
+        from synod.cli.datasets import label_files
+        from synod.datasets.content.storage.sources import file_name
+        from synod.datasets.detection.detector import detect
+        from synod.datasets.detection.readers import read_table
+        from synod.datasets.detection.report import render_report
 
         report("reading the table", 0, 1)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
@@ -195,7 +195,7 @@ def _require_constraints(found: Findings) -> None:
 
 
 def _print_json(found: Findings, limit: int) -> None:
-    from replica.datasets.detection.lineage import annotation_properties
+    from synod.datasets.detection.lineage import annotation_properties
 
     output = annotation_properties(found, limit)
     output["cells"] = [
@@ -229,7 +229,7 @@ def _print_findings(found: Findings, limit: int, *, has_labels: bool) -> None:
     )
     click.echo(f"{wrong} of {found.wrong.size} cells are {verdict} ({measure} {found.threshold:.2f} or more)")
     if shown := found.worst(limit):
-        from replica.cli.status import table as aligned
+        from synod.cli.status import table as aligned
 
         lines = [
             (
@@ -305,10 +305,10 @@ def evaluate(
         import msgspec
         import numpy as np
 
-        from replica.datasets.detection.error_injection import inject_errors
-        from replica.datasets.detection.evaluation import Score, evaluate
-        from replica.datasets.detection.readers import read_table
-        from replica.datasets.reports import publish_report
+        from synod.datasets.detection.error_injection import inject_errors
+        from synod.datasets.detection.evaluation import Score, evaluate
+        from synod.datasets.detection.readers import read_table
+        from synod.datasets.reports import publish_report
 
         sources = _open_sources([clean, dirty] if clean else [dirty], split, options, connection, as_json=as_json)
         right = read_table(sources[0], options)
@@ -360,8 +360,8 @@ def _read_lines(paths: tuple[Path, ...]) -> list[str]:
 
 def _check_row_numbers(table: Table, last_labelled: int) -> None:
     """Refuse labels that mean other rows if empty rows are skipped; a label file does not say how it counts."""
-    from replica.datasets.content.tables.cells import first_empty_row
-    from replica.datasets.detection.table import TableError
+    from synod.datasets.content.tables.cells import first_empty_row
+    from synod.datasets.detection.table import TableError
 
     columns = range(len(table.columns))
     rows = ((table.value(row, column) for column in columns) for row in range(last_labelled + 1))
@@ -381,7 +381,7 @@ def _publish(
     *,
     as_json: bool,
 ) -> None:
-    from replica.datasets.detection.lineage import annotate
+    from synod.datasets.detection.lineage import annotate
 
     whole: dict[str, Any] = {"copy": True}
     if file:

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
-from replica.cli.datasets.stores import open_metadata
-from replica.cli.md.common import store_options
 from replica.text.output import json_text, printable
+from synod.cli.datasets.stores import open_metadata
+from synod.cli.md.common import store_options
 
 if TYPE_CHECKING:
-    from replica.metadata import Consumer
+    from synod.metadata import Consumer
 
 SHOWN_MAX: Final = 20
 
@@ -52,7 +52,7 @@ def impact(*, version: str, as_json: bool, **connection: Any) -> None:
 
 
 def _section(name: str, models: Sequence[Consumer], runs: Sequence[Consumer], *, is_certain: bool) -> Iterator[str]:
-    from replica.cli.status import table
+    from synod.cli.status import table
 
     if not models and not runs:
         yield printable(f"No run or model {'used' if is_certain else 'is known to have used'} {name}.")

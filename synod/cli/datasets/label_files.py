@@ -14,18 +14,18 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from replica.cli.datasets.backups import FINDINGS, QUESTIONS, back_up_edits
-from replica.datasets.detection import Findings, Labels, Table, TableError, read_labels
-from replica.datasets.detection.labels import EMPTY
-from replica.datasets.detection.omissions import Omissions
-from replica.datasets.detection.origin import Origin, origin_path
-from replica.datasets.detection.readers import salvage_labels
-from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
 from replica.files.atomic_files import AtomicFile
 from replica.files.textfiles import TextFileError
 from replica.text.output import printable
 from replica.text.plurals import counted
 from replica.text.spreadsheets import escape_formulas
+from synod.cli.datasets.backups import FINDINGS, QUESTIONS, back_up_edits
+from synod.datasets.detection import Findings, Labels, Table, TableError, read_labels
+from synod.datasets.detection.labels import EMPTY
+from synod.datasets.detection.omissions import Omissions
+from synod.datasets.detection.origin import Origin, origin_path
+from synod.datasets.detection.readers import salvage_labels
+from synod.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
 
 
 class Source(NamedTuple):

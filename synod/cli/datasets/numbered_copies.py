@@ -13,7 +13,7 @@ from replica.text.output import printable
 
 
 def companion_of(path: Path) -> Path:
-    """Return `replica.datasets.detection.origin.origin_path`, whose package needs the extra "detection"."""
+    """Return `synod.datasets.detection.origin.origin_path`, whose package needs the extra "detection"."""
     return Path(f"{path.resolve()}.origin.json")
 
 

@@ -8,12 +8,12 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from replica.cli.arguments import NumberRange
-from replica.cli.datasets.read_options import parse_types, printing_warnings
-from replica.cli.datasets.reporting import short_cell, table_errors
-from replica.cli.datasets.stores import open_metadata, open_version
-from replica.cli.md.common import store_options
 from replica.text.output import json_text, printable
+from synod.cli.arguments import NumberRange
+from synod.cli.datasets.read_options import parse_types, printing_warnings
+from synod.cli.datasets.reporting import short_cell, table_errors
+from synod.cli.datasets.stores import open_metadata, open_version
+from synod.cli.md.common import store_options
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -67,12 +67,12 @@ def repair(
     if not (labels or accept or types) and accept_above is None:
         raise click.UsageError("give the corrections: --labels FILE, --accept FILE or --accept-above P")
     with open_metadata(connection, as_json=as_json) as metadata, table_errors(as_json=as_json):
-        from replica.cli.datasets import label_files
-        from replica.datasets import repair as repairing
-        from replica.datasets.detection.lineage import last_check, stored_findings
-        from replica.datasets.detection.omissions import Omissions
-        from replica.datasets.detection.origin import read_origin
-        from replica.datasets.detection.readers import read_findings, read_table
+        from synod.cli.datasets import label_files
+        from synod.datasets import repair as repairing
+        from synod.datasets.detection.lineage import last_check, stored_findings
+        from synod.datasets.detection.omissions import Omissions
+        from synod.datasets.detection.origin import read_origin
+        from synod.datasets.detection.readers import read_findings, read_table
 
         data = open_version(metadata, version, split)
         table, findings, sources = read_table(data), [], []
@@ -116,7 +116,7 @@ def repair(
         cells = [each._asdict() | {"row": each.row + 1} for each in corrections[:limit]]
         click.echo(json_text({"name": made and made.name, "corrected_cells": len(corrections), "cells": cells}))
         return
-    from replica.cli.status import table as aligned
+    from synod.cli.status import table as aligned
 
     if lines := [(str(row + 1), *map(short_cell, texts)) for row, *texts in corrections[:limit]]:
         click.echo("\n".join(aligned([("ROW", "COLUMN", "VALUE", "CORRECTION"), *lines])))

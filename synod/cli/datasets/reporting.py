@@ -9,8 +9,8 @@ from typing import Final, NoReturn
 
 import click
 
-from replica.cli.exit_status import FAILED, USAGE
 from replica.text.output import json_text, printable
+from synod.cli.exit_status import FAILED, USAGE
 
 EXTRA: Final = "detection"
 VALUE_CHARACTERS_MAX: Final = 60
@@ -19,9 +19,9 @@ VALUE_CHARACTERS_MAX: Final = 60
 @contextmanager
 def table_errors(*, as_json: bool) -> Iterator[None]:
     """Turn invalid input into an error line and exit status 2, and a missing library into the name of its extra."""
-    from replica.datasets.content import ContentError
     from replica.extras import MissingExtra, missing_extra
     from replica.files.textfiles import TextFileError
+    from synod.datasets.content import ContentError
 
     try:
         yield

@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from replica.cli.connection import open_store
-from replica.cli.datasets.numbered_copies import companion_of, save_copy
-from replica.cli.exit_status import exit_on_error
-from replica.cli.local_store import default_cluster_runs, with_local_default
-from replica.cli.md.common import check_team
 from replica.extras import MissingExtra, extra
 from replica.text.output import printable
+from synod.cli.connection import open_store
+from synod.cli.datasets.numbered_copies import companion_of, save_copy
+from synod.cli.exit_status import exit_on_error
+from synod.cli.local_store import default_cluster_runs, with_local_default
+from synod.cli.md.common import check_team
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Data
-    from replica.datasets.interfaces import Artifact
-    from replica.metadata import Metadata
+    from synod.datasets.content import Data
+    from synod.datasets.interfaces import Artifact
+    from synod.metadata import Metadata
 
 record_option = click.option(
     "--record/--no-record", default=True, help="Publish the result as an annotation of the version. Default: on."
@@ -39,8 +39,8 @@ def open_metadata(connection: dict[str, Any], *, as_json: bool, create: bool = F
     prefix = connection.pop("prefix")
     with exit_on_error(as_json=as_json):
         from replica.client import Unavailable
-        from replica.metadata import Metadata
-        from replica.metadata.tracking.settings import local_store
+        from synod.metadata import Metadata
+        from synod.metadata.tracking.settings import local_store
 
         source = click.get_current_context().get_parameter_source
         waits = source("timeout_s") is not ParameterSource.DEFAULT
@@ -79,7 +79,7 @@ def protect_labels(output: Path) -> None:
         return
     try:
         with extra("detection"):
-            from replica.cli.datasets.backups import back_up_edits
+            from synod.cli.datasets.backups import back_up_edits
     except MissingExtra:
         save_copy(output, "it may hold labels")
     else:
@@ -87,7 +87,7 @@ def protect_labels(output: Path) -> None:
 
 
 def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
-    from replica.datasets.content.storage.sources import local_path
+    from synod.datasets.content.storage.sources import local_path
 
     if isinstance(source, str | Path):
         yield source

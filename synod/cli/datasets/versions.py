@@ -11,15 +11,15 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from replica.cli.arguments import OutputPath
-from replica.cli.datasets.read_options import printing_warnings, read_flags
-from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs, protect_labels
-from replica.cli.exit_status import FAILED
-from replica.cli.md.common import store_options
 from replica.extras import extra
 from replica.files.atomic_files import AtomicFile
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import OutputPath
+from synod.cli.datasets.read_options import printing_warnings, read_flags
+from synod.cli.datasets.stores import open_metadata, open_version, protect_inputs, protect_labels
+from synod.cli.exit_status import FAILED
+from synod.cli.md.common import store_options
 
 KINDS: Final = ("dataset", "annotation", "split")
 ROWS_SHOWN: Final = 20
@@ -30,7 +30,7 @@ FORMATS: Final = ("csv", "jsonl", "parquet")
 def content_errors(*, as_json: bool) -> Iterator[None]:
     """Turn a `ContentError` into a line on standard error and exit status 1."""
     with extra("data", "numpy", "pyarrow"):
-        from replica.datasets.content import ContentError
+        from synod.datasets.content import ContentError
 
     try:
         yield
@@ -81,7 +81,7 @@ def publish(
     with a warning for each guess; the flags override that, and are stored with the version.
     """
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json, create=True) as metadata:
-        from replica.datasets.content.publishing.publisher import in_place_note
+        from synod.datasets.content.publishing.publisher import in_place_note
 
         of = [metadata.resolve(each) for each in parts]
         content = {"data": data, "key": key or None, "options": options, "inherit": inherit}
@@ -133,7 +133,7 @@ def read(
             limit = ROWS_SHOWN
         table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
         if output is None or output.suffix.lower() != ".parquet":
-            from replica.datasets.content.tables.frames import periods_as_text
+            from synod.datasets.content.tables.frames import periods_as_text
 
             table = periods_as_text(table)
         if output is not None:
@@ -149,7 +149,7 @@ def read(
         for row in rows:
             click.echo(json_text(_jsonable(row)))
         return
-    from replica.cli.status import table as aligned
+    from synod.cli.status import table as aligned
 
     cells = [tuple(printable("" if cell is None else str(cell)) for cell in row.values()) for row in rows]
     click.echo("\n".join(aligned([tuple(map(printable, table.column_names)), *cells])))
@@ -182,7 +182,7 @@ def _write(table: Any, path: Path) -> None:
     """Write a table. Raises `ContentError`, and then leaves an existing file as it was."""
     import pyarrow as pa
 
-    from replica.datasets.content import ContentError
+    from synod.datasets.content import ContentError
 
     suffix = path.suffix.lower()
     is_pipe = path.exists() and not path.is_file()
@@ -205,7 +205,7 @@ def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
         case ".csv":
             import pyarrow.csv as arrow_csv
 
-            from replica.datasets.content.tables.frames import durations_as_text
+            from synod.datasets.content.tables.frames import durations_as_text
 
             arrow_csv.write_csv(durations_as_text(table), file)
         case _:

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.access.teams import team_of_prefix, team_prefix
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, fail
-from replica.cli.md.common import open_metadata, store_options
 from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, fail
+from synod.cli.md.common import open_metadata, store_options
 
 if TYPE_CHECKING:
     from replica.client import AsyncStore
     from replica.kv.artifact_roots import RootRecord
-    from replica.metadata.storage.artifact_root import RootLocator
+    from synod.metadata.storage.artifact_root import RootLocator
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -31,9 +31,9 @@ def root(*, location: str | None, consoles: tuple[str, ...], clear: bool, as_jso
     is the one that they serve. Recording needs an administrator, replaces the whole record, and moves no file.
     Each team has a record of its own; a warning names those that were left behind.
     """
-    from replica.datasets.content import ContentError
     from replica.kv.artifact_roots import RootRecord
-    from replica.metadata.storage.database import Database
+    from synod.datasets.content import ContentError
+    from synod.metadata.storage.database import Database
 
     if clear and (location or consoles):
         raise click.UsageError("--clear takes neither a location nor --console")
@@ -71,7 +71,7 @@ def root(*, location: str | None, consoles: tuple[str, ...], clear: bool, as_jso
 async def warn_of_stale_records(store: AsyncStore, prefix: str, previous: RootRecord | None = None) -> None:
     """Name the stores that still have a store's ``previous`` record, or that expect another root at its consoles."""
     from replica.client.teams import teams_of
-    from replica.metadata.storage.artifact_root import RootLocator
+    from synod.metadata.storage.artifact_root import RootLocator
 
     current = await RootLocator(store, prefix).recorded()
     if current is None:
@@ -101,13 +101,13 @@ async def new_record(locator: RootLocator, location: str | None, consoles: tuple
     """Return the record for a command's arguments, after asking the consoles that this machine reaches."""
     import asyncio
 
-    from replica.datasets.content.storage.console_client import ConsolesUnavailable
-    from replica.datasets.content.storage.console_files import ConsoleFiles
-    from replica.datasets.content.storage.sources import local_path
     from replica.kv.artifact_roots import RootRecord, console_url_problem
-    from replica.metadata import InvalidValue
-    from replica.metadata.maintenance import to_root
-    from replica.metadata.storage.artifact_root import PROBE_FILE
+    from synod.datasets.content.storage.console_client import ConsolesUnavailable
+    from synod.datasets.content.storage.console_files import ConsoleFiles
+    from synod.datasets.content.storage.sources import local_path
+    from synod.metadata import InvalidValue
+    from synod.metadata.maintenance import to_root
+    from synod.metadata.storage.artifact_root import PROBE_FILE
 
     locator.require_cluster()
     consoles = tuple(dict.fromkeys(url.rstrip("/") for url in consoles))

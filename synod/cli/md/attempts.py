@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
@@ -18,10 +19,9 @@ from replica.cli.md.common import (
     time_text,
     to_builtins,
 )
-from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata import Metadata, RunAttempt
+    from synod.metadata import Metadata, RunAttempt
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -41,7 +41,7 @@ def attempts(
     """
     if (curves is not None and detach is not None) or (names and curves is None):
         raise click.UsageError("pass either --detach, or --curves and any --metric; nothing was changed")
-    from replica.metadata.run_names import find_run
+    from synod.metadata.run_names import find_run
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_run(metadata, ref)

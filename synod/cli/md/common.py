@@ -12,18 +12,18 @@ import click
 from click.core import ParameterSource
 
 from replica.access.teams import environment_prefix
-from replica.cli.arguments import combine_options
-from replica.cli.connection import connection_options, open_store
-from replica.cli.environment import prefix_options
-from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
-from replica.cli.local_store import with_local_default
-from replica.cli.status import table
 from replica.text.output import printable
+from synod.cli.arguments import combine_options
+from synod.cli.connection import connection_options, open_store
+from synod.cli.environment import prefix_options
+from synod.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
+from synod.cli.local_store import with_local_default
+from synod.cli.status import table
 
 if TYPE_CHECKING:
     from replica.client import Store
-    from replica.metadata import Metadata, Page
-    from replica.metadata.model import AnyObject, Kind
+    from synod.metadata import Metadata, Page
+    from synod.metadata.model import AnyObject, Kind
 
 VALUE_CHARACTERS_MAX: Final = 40
 
@@ -43,7 +43,7 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
         exit_on_error(as_json=as_json, special=extra_exit_statuses()),
         open_store(**with_local_default(connection, strict=strict)) as store,
     ):
-        from replica.metadata import Metadata
+        from synod.metadata import Metadata
 
         check_team(store, prefix)
         yield Metadata(store, prefix=prefix)
@@ -71,7 +71,7 @@ def find_page(
 
 def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
     """Return the object that a REF argument names. Warns if it passes over a run of that name."""
-    from replica.metadata.run_names import find_object
+    from synod.metadata.run_names import find_object
 
     found = find_object(metadata, ref, at=at, prefer_run=prefer_run)
     warn_of_hidden_run(metadata, ref, found, at=at)
@@ -80,7 +80,7 @@ def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run:
 
 def warn_of_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: int | None = None) -> None:
     """Warn if REF was taken as a model or data set, although it is also the name of a run."""
-    from replica.metadata.run_names import hides_run
+    from synod.metadata.run_names import hides_run
 
     if hides_run(metadata, ref, found, at=at):
         warning = f"warning: {ref} means {found.label} here; for the run of that name, write synod.run:{ref}"
@@ -95,7 +95,7 @@ def require_unique(metadata: Metadata, ref: str, found: AnyObject) -> AnyObject:
 
 def check_team(store: Store, prefix: str) -> None:
     """Refuse a team's name in place of its prefix, and a misspelled team. Either would create an empty store."""
-    from replica.metadata.storage.team_prefixes import find_mistake, intended_team
+    from synod.metadata.storage.team_prefixes import find_mistake, intended_team
 
     if not intended_team(prefix) or _has_store(store, prefix):
         return
@@ -105,7 +105,7 @@ def check_team(store: Store, prefix: str) -> None:
 
 
 def _has_store(store: Store, prefix: str) -> bool:
-    from replica.metadata.storage.team_prefixes import has_store
+    from synod.metadata.storage.team_prefixes import has_store
 
     return store.call(lambda inner: has_store(inner, prefix))
 
@@ -115,8 +115,8 @@ def check_source(metadata: Metadata, outcome: str) -> None:
 
     That is an error if the default store is empty, or if another one is given and does not exist.
     """
-    from replica.metadata.storage.discovery import find_prefixes
-    from replica.metadata.storage.keys import Keys
+    from synod.metadata.storage.discovery import find_prefixes
+    from synod.metadata.storage.keys import Keys
 
     context = click.get_current_context()
     prefix = context.params["prefix"]
@@ -134,7 +134,7 @@ def check_source(metadata: Metadata, outcome: str) -> None:
 
 def extra_exit_statuses() -> dict[type[Exception], int]:
     """Return the exit statuses of the metadata store's own errors."""
-    from replica.metadata import NotFound
+    from synod.metadata import NotFound
 
     return {NotFound: NOT_FOUND}
 
@@ -165,7 +165,7 @@ def time_text(time_ms: int) -> str:
 
 def state_text(of: AnyObject) -> str:
     """Format an object's state, with a mark if it is deleted and can still be restored."""
-    from replica.metadata.model import is_deleted
+    from synod.metadata.model import is_deleted
 
     state = getattr(of, "state", "-")
     return f"{state} (deleted)" if is_deleted(of) else state

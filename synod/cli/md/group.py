@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.artifact_root import root as root_command
-from replica.cli.md.attempts import attempts
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.artifact_root import root as root_command
+from synod.cli.md.attempts import attempts
+from synod.cli.md.common import (
     at_option,
     find_page,
     find_ref,
@@ -26,21 +27,20 @@ from replica.cli.md.common import (
     time_text,
     to_builtins,
 )
-from replica.cli.md.import_export import export_command, import_command
-from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
-from replica.cli.md.promotions import promotions, rollback, stage
-from replica.cli.md.protection import freeze, protect, protect_alias, protect_stage
-from replica.cli.md.runs import metrics, runs
-from replica.cli.md.space import delete, gc, prune, purge, usage
-from replica.cli.md.tracking import cancel, download, logs, sync, takeover
-from replica.cli.md.updates import alias, archive, publish, tag
-from replica.cli.status import table
-from replica.cli.summaries import SummaryGroup
-from replica.text.output import json_text, printable
+from synod.cli.md.import_export import export_command, import_command
+from synod.cli.md.maintenance import backup, check, relocate, restore, upgrade
+from synod.cli.md.promotions import promotions, rollback, stage
+from synod.cli.md.protection import freeze, protect, protect_alias, protect_stage
+from synod.cli.md.runs import metrics, runs
+from synod.cli.md.space import delete, gc, prune, purge, usage
+from synod.cli.md.tracking import cancel, download, logs, sync, takeover
+from synod.cli.md.updates import alias, archive, publish, tag
+from synod.cli.status import table
+from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
-    from replica.metadata import Artifact
-    from replica.metadata.model import AnyObject
+    from synod.metadata import Artifact
+    from synod.metadata.model import AnyObject
 
 TABLE_COLUMNS_MAX: Final = 120
 
@@ -129,8 +129,8 @@ def find(
 @store_options
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
-    from replica.metadata.model import SPELLING_TAG_PREFIX
-    from replica.metadata.objects.spellings import format_param
+    from synod.metadata.model import SPELLING_TAG_PREFIX
+    from synod.metadata.objects.spellings import format_param
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
@@ -189,7 +189,7 @@ def lineage(
     **connection: Any,
 ) -> None:
     """Print the lineage of an object as a tree."""
-    from replica.metadata.rendering.graphs import dot, svg, tree
+    from synod.metadata.rendering.graphs import dot, svg, tree
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
@@ -265,8 +265,8 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
-    from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-    from replica.metadata.scores.version_metrics import ordered_metric
+    from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+    from synod.metadata.scores.version_metrics import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     sorted_by = ordered_metric(order_by or "version")

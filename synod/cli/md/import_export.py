@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from replica.cli.arguments import combine_options
-from replica.cli.connection import open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
-from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
-from replica.cli.md.mlflow_export import export_to_server
 from replica.extras import MissingExtra, missing_extra, require
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import combine_options
+from synod.cli.connection import open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
+from synod.cli.local_store import with_local_default
+from synod.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
+from synod.cli.md.mlflow_export import export_to_server
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
-    from replica.metadata.transfer import ImportReport
-    from replica.metadata.transfer.records import Record, SourceRecord
+    from synod.metadata.transfer import ImportReport
+    from synod.metadata.transfer.records import Record, SourceRecord
 
 PARQUET: Final = ".parquet"
 
@@ -44,7 +44,7 @@ plan_options = combine_options(
 
 def target_connection(connection: dict[str, Any], *, dry_run: bool, create: bool = False) -> dict[str, Any]:
     """Return how to connect to the target store. For a dry run, an empty one stands in for a new local store."""
-    from replica.metadata.tracking.settings import local_store
+    from synod.metadata.tracking.settings import local_store
 
     connection = with_local_default(connection, create=create, strict=True)
     url = connection["endpoints"]
@@ -79,10 +79,10 @@ def export_command(
     `synod md export mlflow URL` instead copies the experiments, runs and models, with their files, to an MLflow server,
     and lists what MLflow cannot hold. Repeat it to continue after an interruption, or to add what is new.
     """
-    from replica.metadata import AsyncMetadata, Metadata
-    from replica.metadata.traces.store import open_traces
-    from replica.metadata.transfer import export, write_lines
-    from replica.metadata.transfer.files import exported_to
+    from synod.metadata import AsyncMetadata, Metadata
+    from synod.metadata.traces.store import open_traces
+    from synod.metadata.transfer import export, write_lines
+    from synod.metadata.transfer.files import exported_to
 
     if file == "mlflow" and "://" in type:  # without a URL, it is the name of a file
         if filter:
@@ -105,7 +105,7 @@ def export_command(
         check_source(Metadata(store, prefix=prefix), "exported")
         try:
             if file.endswith(PARQUET):
-                from replica.metadata.transfer.parquet import write_parquet
+                from synod.metadata.transfer.parquet import write_parquet
 
                 count = store.call(lambda inner: write_parquet(records(inner), Path(file)))
             elif file == "-":
@@ -169,11 +169,11 @@ def import_command(
     merged; conflicts are printed and do not stop the import. A repeated import from MLflow also applies what was
     changed or deleted there, unless it was changed here too.
     """
-    from replica.metadata import AsyncMetadata
-    from replica.metadata.traces.store import open_traces
-    from replica.metadata.transfer import TransferFileError, import_records
-    from replica.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
-    from replica.metadata.transfer.tensorboard.job import import_tensorboard
+    from synod.metadata import AsyncMetadata
+    from synod.metadata.traces.store import open_traces
+    from synod.metadata.transfer import TransferFileError, import_records
+    from synod.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
+    from synod.metadata.transfer.tensorboard.job import import_tensorboard
 
     records: Iterator[SourceRecord] | MlflowSource | Path
     if merge and source != "tensorboard":
@@ -277,16 +277,16 @@ def _records(source: str, place: str) -> Iterator[SourceRecord]:
     if "://" in source or "://" in place:  # it may hold a password, so no message repeats it
         raise click.UsageError("expected a file; only `synod md import mlflow URL` takes a URL")
     if source == "mlmd":
-        from replica.metadata.transfer.from_mlmd import read_mlmd
+        from synod.metadata.transfer.from_mlmd import read_mlmd
 
         return read_mlmd(Path(_needed(place, "the database's file")))
     if place:
         raise click.UsageError(f"{source!r} is neither mlflow nor mlmd: a file takes no second argument")
     if source.endswith(PARQUET):
-        from replica.metadata.transfer.parquet import read_parquet
+        from synod.metadata.transfer.parquet import read_parquet
 
         return read_parquet(Path(source))
-    from replica.metadata.transfer import read_lines
+    from synod.metadata.transfer import read_lines
 
     return read_lines(Path(source))
 

@@ -11,10 +11,12 @@ from typing import Any, Final
 import click
 
 from replica.access.teams import team_prefix
-from replica.cli.complete_backup import describe_scrub, metadata_backup, scrub_option, snapshot_names
-from replica.cli.connection import open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from replica.text.plurals import counted
+from synod.cli.complete_backup import describe_scrub, metadata_backup, scrub_option, snapshot_names
+from synod.cli.connection import open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
+from synod.cli.md.common import (
     at_option,
     check_source,
     check_team,
@@ -23,9 +25,7 @@ from replica.cli.md.common import (
     store_options,
     to_builtins,
 )
-from replica.cli.md.import_export import plan_options, print_import_report, target_connection
-from replica.text.output import json_text, printable
-from replica.text.plurals import counted
+from synod.cli.md.import_export import plan_options, print_import_report, target_connection
 
 FAULTS: Final = 1
 """The exit status if an invariant is violated, or a file is missing or damaged."""
@@ -50,10 +50,10 @@ def check(*, with_files: bool, artifacts: str | None, at: int | None, as_json: b
 
     Without --files, files that are missing on this machine give a warning, and object stores are not contacted.
     """
-    from replica.metadata.assets.stored_files import describe_empty_models
-    from replica.metadata.check import check as check_keys
-    from replica.metadata.file_check import check_files
-    from replica.metadata.storage.database import Database
+    from synod.metadata.assets.stored_files import describe_empty_models
+    from synod.metadata.check import check as check_keys
+    from synod.metadata.file_check import check_files
+    from synod.metadata.storage.database import Database
 
     prefix = connection["prefix"]
     with _file_access(artifacts), open_metadata(as_json=as_json, **connection) as metadata:
@@ -124,8 +124,8 @@ def backup(
     Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use. For a cluster, the usual
     way is `synod backup --all`, which saves all metadata stores with the users and histories.
     """
-    from replica.datasets.content.storage.listing import abbreviate
-    from replica.metadata.tracking.artifacts.progress import progress_bar
+    from synod.datasets.content.storage.listing import abbreviate
+    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with (
         _file_access(artifacts),
@@ -185,8 +185,8 @@ def restore(
     model that --model names; nothing else that was decided there is undone. An interrupted restore can be repeated.
     Without endpoints, and with no cluster at the default ones, it creates the local store.
     """
-    from replica.metadata import Metadata
-    from replica.metadata.tracking.artifacts.progress import progress_bar
+    from synod.metadata import Metadata
+    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     if from_team is not None:
         if from_prefix:
@@ -252,8 +252,8 @@ def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
 @contextmanager
 def _file_access(artifacts: str | None = None) -> Iterator[None]:
     """Use an artifact root, and turn the errors of files into an exit status."""
-    from replica.datasets.content.errors import ContentError
-    from replica.metadata.storage.addresses import process_root
+    from synod.datasets.content.errors import ContentError
+    from synod.metadata.storage.addresses import process_root
 
     try:
         with process_root(artifacts):

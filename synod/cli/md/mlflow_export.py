@@ -10,10 +10,10 @@ from typing import Any, Final
 import click
 import msgspec
 
-from replica.cli.exit_status import FAILED, fail
-from replica.cli.md.common import check_source, open_metadata
 from replica.extras import MissingExtra, extra
 from replica.text.output import json_text, printable
+from synod.cli.exit_status import FAILED, fail
+from synod.cli.md.common import check_source, open_metadata
 
 CLIENT_DEFAULTS: Final = {
     "MLFLOW_DISABLE_TELEMETRY": "true",
@@ -34,7 +34,7 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
         os.environ.setdefault(name, value)
     try:
         with extra("mlflow"):
-            from replica.metadata.to_mlflow.job import ExportStopped, export_to_mlflow
+            from synod.metadata.to_mlflow.job import ExportStopped, export_to_mlflow
     except MissingExtra as error:
         fail(str(error), FAILED)
     with open_metadata(as_json=as_json, **connection) as metadata:

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.common import (
     limit_option,
     open_metadata,
     print_table,
@@ -17,10 +18,9 @@ from replica.cli.md.common import (
     time_text,
     to_builtins,
 )
-from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata import Promotion
+    from synod.metadata import Promotion
 
 HEADINGS: Final = ("REVISION", "TIME", "ACTOR", "NAME", "FROM", "TO", "ACTION")
 

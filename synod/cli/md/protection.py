@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import open_metadata, print_table, store_options, to_builtins
 from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.common import open_metadata, print_table, store_options, to_builtins
 
 if TYPE_CHECKING:
-    from replica.metadata import Metadata, Protection
-    from replica.metadata.assets.protected_aliases import PlannedCopy
+    from synod.metadata import Metadata, Protection
+    from synod.metadata.assets.protected_aliases import PlannedCopy
 
 STAGES: Final = click.Choice(["Staging", "Production"], case_sensitive=False)
 
@@ -137,8 +137,8 @@ def _change_rule(
 
 def _announce(metadata: Metadata, names: dict[str, Any], *, dry_run: bool, is_quiet: bool) -> list[PlannedCopy]:
     """Print what a new rule covers and what it copies, before that begins. Returns the copies."""
-    from replica.metadata.assets.protected_aliases import to_rule
-    from replica.metadata.backend import Backend
+    from synod.metadata.assets.protected_aliases import to_rule
+    from synod.metadata.backend import Backend
 
     rule, prefix = to_rule(**names), click.get_current_context().params["prefix"]
     copies = metadata.store.call(lambda store: Backend(store, prefix=prefix).alias_protection.plan(rule))

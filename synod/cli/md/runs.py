@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.common import (
     at_option,
     find_page,
     limit_option,
@@ -25,12 +26,11 @@ from replica.cli.md.common import (
     to_builtins,
     warn_of_hidden_run,
 )
-from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata import Metadata, MetricSummary, Page, Point
-    from replica.metadata.model import AnyObject
-    from replica.metadata.query.syntax import Field
+    from synod.metadata import Metadata, MetricSummary, Page, Point
+    from synod.metadata.model import AnyObject
+    from synod.metadata.query.syntax import Field
 
 METRICS_SHOWN: Final = 6
 """Default number of metric columns."""
@@ -74,7 +74,7 @@ def runs(
 
     A word that names both means the type. Deleted runs are marked.
     """
-    from replica.metadata.query.syntax import Field
+    from synod.metadata.query.syntax import Field
 
     sorted_by = [] if as_json else [field.removeprefix("-") for field in order_by]
     shown = _with_missing(shown, [field.removeprefix("params.") for field in sorted_by if field.startswith("params.")])
@@ -103,7 +103,7 @@ def runs(
 
 def _default_metrics(summaries: Mapping[int, Mapping[str, MetricSummary]]) -> list[str]:
     """Return the most telling metrics, and of equal ones the most common."""
-    from replica.metadata.metrics.ranking import rank_metrics, relevance_of
+    from synod.metadata.metrics.ranking import rank_metrics, relevance_of
 
     counts = Counter(name for own in summaries.values() for name in own)
     return sorted(rank_metrics(counts), key=lambda name: (relevance_of(name), -counts[name]))[:METRICS_SHOWN]
@@ -125,7 +125,7 @@ class _RunListing(NamedTuple):
     fields: Mapping[str, Field]
 
     def json_rows(self) -> list[dict[str, Any]]:
-        from replica.metadata.objects.spellings import TextColumns
+        from synod.metadata.objects.spellings import TextColumns
 
         wanted = {field.key for field in self.fields.values()}
         labels, rows = TextColumns(), []
@@ -145,8 +145,8 @@ class _RunListing(NamedTuple):
         print_table(("ID", "TYPE", "NAME", "STATE", "CREATED", *metrics, *params, "TAGS"), rows)
 
     def _cells(self, run: AnyObject, metrics: Sequence[str], params: Sequence[str]) -> tuple[str, ...]:
-        from replica.metadata.model import SPELLING_TAG_PREFIX
-        from replica.metadata.objects.spellings import logged_text
+        from synod.metadata.model import SPELLING_TAG_PREFIX
+        from synod.metadata.objects.spellings import logged_text
 
         tags = self.tags[run.id]
         cells = [str(run.id), run.type, run.name or "-", state_text(run), time_text(run.create_time_ms)]
@@ -160,9 +160,9 @@ def _scope(
     metadata: Metadata, word: str, source: str, experiments: Sequence[str], at: int | None
 ) -> tuple[str | None, str]:
     """Return the type and the filter that the arguments of `runs` stand for."""
-    from replica.metadata import NotFound, UnknownType
-    from replica.metadata.model import EXPERIMENT
-    from replica.metadata.query.filters import add_conditions
+    from synod.metadata import NotFound, UnknownType
+    from synod.metadata.model import EXPERIMENT
+    from synod.metadata.query.filters import add_conditions
 
     ids = [metadata.by_name(EXPERIMENT, name, at=at).id for name in experiments]
     type_name = None if word == "-" else word
@@ -180,7 +180,7 @@ def _scope(
 
 def _sorted_metric(order: str) -> str:
     """Return the column for an order by a metric. Only the query knows the direction of ``best``."""
-    from replica.metadata.query.plan import parse_order
+    from synod.metadata.query.plan import parse_order
 
     field = parse_order(order).field
     return field.key if field.part == "last" or field.part.startswith("best") else f"{field.key}.{field.part}"
@@ -188,15 +188,15 @@ def _sorted_metric(order: str) -> str:
 
 def _metric_field(name: str) -> Field:
     """Parse ``loss``, ``loss.min`` or ``metrics.loss.min``."""
-    from replica.metadata.query.plan import parse_order
-    from replica.metadata.query.syntax import Field
+    from synod.metadata.query.plan import parse_order
+    from synod.metadata.query.syntax import Field
 
     field = parse_order(f"metrics.{name.removeprefix('metrics.') or name}").field
     return Field("metrics", name, "last") if field.part.startswith("best") else field
 
 
 def _metric_text(run: AnyObject, summaries: Mapping[str, MetricSummary], field: Field) -> str:
-    from replica.metadata.query.plan import RelatedData, field_getter
+    from synod.metadata.query.plan import RelatedData, field_getter
 
     value = field_getter(run, RelatedData(metrics=summaries))(field)
     if value is None:
@@ -212,7 +212,7 @@ def _metric_text(run: AnyObject, summaries: Mapping[str, MetricSummary], field: 
 @store_options
 def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print a summary of a run's metrics, or every point of the metric NAME."""
-    from replica.metadata.run_names import find_object
+    from synod.metadata.run_names import find_object
 
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from replica.cli.arguments import Duration
-from replica.cli.datasets.progress import progress_reporter
-from replica.cli.exit_status import EXIT_STATUS_HELP, status_of
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.arguments import Duration
+from synod.cli.datasets.progress import progress_reporter
+from synod.cli.exit_status import EXIT_STATUS_HELP, status_of
+from synod.cli.md.common import (
     find_ref,
     open_metadata,
     print_table,
@@ -21,12 +22,11 @@ from replica.cli.md.common import (
     to_builtins,
     warn_of_hidden_run,
 )
-from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.client import AsyncStore, Store
-    from replica.metadata import Deletion, Metadata
-    from replica.metadata.model import AnyObject
+    from synod.metadata import Deletion, Metadata
+    from synod.metadata.model import AnyObject
 
 STORAGE_FAILED: Final = 1
 """Exit status of `synod md gc` when files could not be listed or removed."""
@@ -46,7 +46,7 @@ artifacts_option = click.option(
 
 def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) -> AnyObject:
     """Return the object to delete from. A name that it shares with another is an error."""
-    from replica.metadata.errors import NotFound
+    from synod.metadata.errors import NotFound
 
     revision = metadata.revision()
     # `delete` takes no run's name: repeated, it would delete the run that is named like the deleted model.
@@ -66,7 +66,7 @@ def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) ->
 
 
 def _print_report(report: Deletion, *, as_json: bool) -> None:
-    from replica.metadata.space.reports import describe_deletion
+    from synod.metadata.space.reports import describe_deletion
 
     for line in [json_text(to_builtins(report))] if as_json else map(printable, describe_deletion(report)):
         click.echo(line)
@@ -142,8 +142,8 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 
     So does its history, which has the earlier properties.
     """
-    from replica.metadata.backend import Backend
-    from replica.metadata.space.deleter import default_policy, purge_artifact
+    from synod.metadata.backend import Backend
+    from synod.metadata.space.deleter import default_policy, purge_artifact
 
     async def run(store: AsyncStore) -> Deletion:
         backend = Backend(store, prefix=connection["prefix"])
@@ -224,8 +224,8 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
 def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> int:
     """Run gc in every metadata store, even if it fails in some, and return the exit status."""
     from replica.client import SynodError
-    from replica.metadata import Metadata
-    from replica.metadata.storage.discovery import find_prefixes
+    from synod.metadata import Metadata
+    from synod.metadata.storage.discovery import find_prefixes
 
     status, reports = 0, {}
     for prefix in store.call(find_prefixes):
@@ -257,7 +257,7 @@ def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> i
 @store_options
 def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any) -> None:
     """Print where the space is, by category, experiment and run, and what gc would free."""
-    from replica.metadata.space.reports import format_bytes
+    from synod.metadata.space.reports import format_bytes
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         space = metadata.usage(limit=limit, artifacts=artifacts)

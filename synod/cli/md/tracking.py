@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable, printable_lines
+from synod.cli.connection import connection_options, open_store
+from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
+from synod.cli.md.common import (
     find_ref,
     open_metadata,
     print_table,
@@ -22,13 +23,12 @@ from replica.cli.md.common import (
     store_options,
     to_builtins,
 )
-from replica.text.output import json_text, printable, printable_lines
 
 if TYPE_CHECKING:
     from replica.client import AsyncStore
-    from replica.metadata import Metadata
-    from replica.metadata.backend import Backend
-    from replica.metadata.tracking.upload.recovery import SpooledRun
+    from synod.metadata import Metadata
+    from synod.metadata.backend import Backend
+    from synod.metadata.tracking.upload.recovery import SpooledRun
 
 FOLLOW_EVERY_S = 1.0
 
@@ -57,8 +57,8 @@ def sync(
     that cannot be uploaded stays in the spool and stops no other. A run that may be alive on another host is
     listed as unknown, and is neither ended nor deleted.
     """
-    from replica.metadata.tracking.settings import LOCAL_URL, local_store
-    from replica.metadata.tracking.upload.recovery import spooled_runs
+    from synod.metadata.tracking.settings import LOCAL_URL, local_store
+    from synod.metadata.tracking.upload.recovery import spooled_runs
 
     if discard and (only_list or not directories):
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
@@ -91,8 +91,8 @@ def sync(
 
 def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
     from replica.client import SynodError
-    from replica.metadata import AsyncMetadata
-    from replica.metadata.tracking.upload.recovery import upload_run
+    from synod.metadata import AsyncMetadata
+    from synod.metadata.tracking.upload.recovery import upload_run
 
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
@@ -147,7 +147,7 @@ def takeover(*, url: str) -> None:
     check that, and two replicas in one directory lose writes.
     """
     from replica.client import SynodError
-    from replica.metadata.tracking.takeover import take_over
+    from synod.metadata.tracking.takeover import take_over
 
     try:
         owner = take_over(url)
@@ -173,9 +173,9 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 @store_options
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or a run's file or directory NAME, and print its path."""
-    from replica.datasets.content import ContentError
-    from replica.metadata.run_names import find_files
-    from replica.metadata.tracking.artifacts.files import fetch_files
+    from synod.datasets.content import ContentError
+    from synod.metadata.run_names import find_files
+    from synod.metadata.tracking.artifacts.files import fetch_files
 
     try:
         with open_metadata(as_json=as_json, **connection) as metadata:
@@ -196,9 +196,9 @@ def logs(*, ref: str, experiment: str | None, follow: bool, as_json: bool, **con
 
     REF is the run's id, number or name. With --json, each piece of text is an object on a line of its own.
     """
-    from replica.datasets.content import ContentError
-    from replica.metadata.run_names import find_run
-    from replica.metadata.tracking.capture.logs import LogReader
+    from synod.datasets.content import ContentError
+    from synod.metadata.run_names import find_run
+    from synod.metadata.tracking.capture.logs import LogReader
 
     try:
         with open_metadata(as_json=as_json, **connection) as metadata:

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import (
+from replica.text.output import json_text, printable
+from synod.cli.exit_status import EXIT_STATUS_HELP
+from synod.cli.md.common import (
     at_option,
     find_ref,
     open_metadata,
@@ -17,10 +18,9 @@ from replica.cli.md.common import (
     store_options,
     to_builtins,
 )
-from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata.model import AnyObject
+    from synod.metadata.model import AnyObject
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

@@ -10,14 +10,14 @@ import asyncio
 from collections.abc import Iterator, Sequence
 
 from replica.client.errors import PermissionDenied
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.scope import ArtifactScope
-from replica.datasets.content import ContentError, Data
-from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.reading.fileset import manifest_directory
-from replica.datasets.content.storage.sources import local_path, names_directory
-from replica.datasets.interfaces import ANNOTATION, is_report
-from replica.metadata.backend import Backend
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.scope import ArtifactScope
+from synod.datasets.content import ContentError, Data
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.datasets.content.reading.fileset import manifest_directory
+from synod.datasets.content.storage.sources import local_path, names_directory
+from synod.datasets.interfaces import ANNOTATION, is_report
+from synod.metadata.backend import Backend
 
 
 class OutOfReach(ContentError):

@@ -1,6 +1,6 @@
 """The API through which Synod's own clients reach the artifact root.
 
-Its client is `replica.datasets.content.storage.console_files`.
+Its client is `synod.datasets.content.storage.console_files`.
 
 It serves stored paths, not the trees of runs, within the caller's `ArtifactScope`. It never changes a file: a client
 may add files to an upload until that is registered, remove those that the collector has condemned, and add and remove
@@ -26,24 +26,24 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from replica.client.errors import PermissionDenied
-from replica.console.artifacts.pinned import read_copy_for_change
-from replica.console.artifacts.responses import content_disposition, file_response
-from replica.console.artifacts.root import ArtifactRoot, PendingFile, check_path
-from replica.console.artifacts.scope import ArtifactScope
-from replica.console.artifacts.team_files import measure_team, remove_team_files
-from replica.datasets.content.errors import NoData
-from replica.datasets.content.storage.console_client import API, API_HEADER
-from replica.datasets.content.storage.sources import Source
 from replica.files.atomic_files import write_atomically
-from replica.metadata.assets.stored_files import SHA256, hash_file, stat
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, InvalidValue
-from replica.metadata.storage.artifact_root import PROBE_FILE, cluster_name
-from replica.metadata.storage.file_paths import hash_path, is_pinned, parse_path, to_location
-from replica.metadata.storage.file_storage import StoredDirectory
+from synod.console.artifacts.pinned import read_copy_for_change
+from synod.console.artifacts.responses import content_disposition, file_response
+from synod.console.artifacts.root import ArtifactRoot, PendingFile, check_path
+from synod.console.artifacts.scope import ArtifactScope
+from synod.console.artifacts.team_files import measure_team, remove_team_files
+from synod.datasets.content.errors import NoData
+from synod.datasets.content.storage.console_client import API, API_HEADER
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.stored_files import SHA256, hash_file, stat
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, InvalidValue
+from synod.metadata.storage.artifact_root import PROBE_FILE, cluster_name
+from synod.metadata.storage.file_paths import hash_path, is_pinned, parse_path, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
 
 if TYPE_CHECKING:
-    from replica.console.artifacts.s3 import S3Transfers
+    from synod.console.artifacts.s3 import S3Transfers
 
 PROBE_LIFETIME_S: Final = 10.0
 """An older probe is replaced before it is reported, so that no copy of the root has the current one."""

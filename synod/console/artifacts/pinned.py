@@ -6,18 +6,18 @@ import asyncio
 from collections.abc import Sequence
 
 from replica.client.errors import PermissionDenied
-from replica.console.artifacts.root import ArtifactRoot, Entry
-from replica.console.artifacts.scope import ArtifactScope
-from replica.console.auth.rights import request_rights
-from replica.datasets.content.errors import NoData, UnsafeName
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.file_tree import is_within, relative_name
-from replica.metadata.assets.pinned_files import read_manifest
-from replica.metadata.backend import Backend
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.file_paths import pinned_copy, pinned_directory
-from replica.metadata.storage.pin_records import CopyRecord
+from synod.console.artifacts.root import ArtifactRoot, Entry
+from synod.console.artifacts.scope import ArtifactScope
+from synod.console.auth.rights import request_rights
+from synod.datasets.content.errors import NoData, UnsafeName
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.metadata.assets.file_tree import is_within, relative_name
+from synod.metadata.assets.pinned_files import read_manifest
+from synod.metadata.backend import Backend
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.file_paths import pinned_copy, pinned_directory
+from synod.metadata.storage.pin_records import CopyRecord
 
 
 async def locate_copy(root: ArtifactRoot, backend: Backend, uri: str) -> RootAccess:

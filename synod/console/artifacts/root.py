@@ -19,15 +19,15 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
-from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.publishing.file_store import create_file
-from replica.datasets.content.storage import remote
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
-from replica.datasets.content.storage.sources import Source, absolute_uri, is_web, local_path
 from replica.files.atomic_files import AtomicFile, flush_path
+from synod.datasets.content.errors import ContentError, NoData, UnsafeName
+from synod.datasets.content.publishing.file_store import create_file
+from synod.datasets.content.storage import remote
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.datasets.content.storage.sources import Source, absolute_uri, is_web, local_path
 
 if TYPE_CHECKING:
-    from replica.console.artifacts.s3 import S3Transfers, StreamedUpload
+    from synod.console.artifacts.s3 import S3Transfers, StreamedUpload
 
 PATH_BYTES_MAX: Final = 1024
 """The longest key that S3 accepts."""
@@ -93,7 +93,7 @@ class ArtifactRoot:
         self.s3: S3Transfers | None = None
         """Set if the root is on S3."""
         if self.uri.startswith(("s3://", "s3a://")):
-            from replica.console.artifacts import s3  # needs an extra
+            from synod.console.artifacts import s3  # needs an extra
 
             self.s3 = s3.S3Transfers(Source(self.uri))
 

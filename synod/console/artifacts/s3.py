@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from fsspec.asyn import sync
 
-from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.storage.s3 import PARTS_MAX
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.errors import InvalidValue
+from synod.datasets.content.errors import ContentError, NoData
+from synod.datasets.content.storage.s3 import PARTS_MAX
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.errors import InvalidValue
 
 PART_BYTES: Final = 8 << 20
 """Small, because a client that has sent its last byte waits in silence for the parts in flight."""

@@ -7,7 +7,7 @@ A caller with rights to all keys may use all of it. Any other is confined to its
   names cannot be guessed, and the directories above them cannot be listed. But only the caller's own metadata says
   whose they are, so in a root that is declared shared it gets none of them.
 
-Its pinned copies are read-only here for every caller; see `replica.console.artifacts.pinned`.
+Its pinned copies are read-only here for every caller; see `synod.console.artifacts.pinned`.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replica.client.errors import PermissionDenied
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import FileTree
-from replica.console.auth.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.identifiers import external_id_of, padded_native_id
-from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
-from replica.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
-from replica.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import FileTree
+from synod.console.auth.rights import request_rights
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.identifiers import external_id_of, padded_native_id
+from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
+from synod.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
 
 
 async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str], bool]:

@@ -8,13 +8,13 @@ from starlette.requests import Request
 
 from replica.access.teams import is_team_name, team_prefix
 from replica.client.errors import PermissionDenied
-from replica.console.auth.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.teams.files import DirectFiles
-from replica.metadata.teams.removal import unfinished_removals
+from synod.console.auth.rights import request_rights
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.teams.files import DirectFiles
+from synod.metadata.teams.removal import unfinished_removals
 
 
 async def measure_team(root: str, _backend: Backend, request: Request, _path: str) -> object:

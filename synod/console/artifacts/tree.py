@@ -1,7 +1,7 @@
 """The files of a run or an artifact as one directory tree.
 
 The run's artifact directory is the lowest layer, and each logged file or directory is mounted at its name, by the rule
-of `replica.metadata.assets.file_tree`. Only what lies inside the artifact root is part of a tree: an artifact's URI is
+of `synod.metadata.assets.file_tree`. Only what lies inside the artifact root is part of a tree: an artifact's URI is
 text that any writer can set.
 """
 
@@ -17,10 +17,10 @@ from cachetools import LRUCache
 
 from replica.client import KeyValue
 from replica.client.errors import Compacted
-from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.kv.operations import prefix_end
-from replica.metadata import Artifact
-from replica.metadata.assets.file_tree import (
+from synod.console.artifacts.root import ArtifactRoot, Entry, check_path, join
+from synod.metadata import Artifact
+from synod.metadata.assets.file_tree import (
     LOWEST,
     Layer,
     is_within,
@@ -30,12 +30,12 @@ from replica.metadata.assets.file_tree import (
     to_layer,
     visible_layers,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.run_directories import RunDirectory
-from replica.metadata.model import FILE_TYPE
-from replica.metadata.storage.file_paths import enclosing_paths
-from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
-from replica.metadata.storage.listing_cache import ListingCache, written_keys, written_objects
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.run_directories import RunDirectory
+from synod.metadata.model import FILE_TYPE
+from synod.metadata.storage.file_paths import enclosing_paths
+from synod.metadata.storage.keys import EdgeCode, trailing_id, type_range
+from synod.metadata.storage.listing_cache import ListingCache, written_keys, written_objects
 
 PLAIN_RUNS_MAX: Final = 1000
 RECENT_TREES_MAX: Final = 16

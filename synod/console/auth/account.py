@@ -16,14 +16,14 @@ from replica.access.teams import maintainer_role
 from replica.client.auth import AsyncAuth
 from replica.client.errors import AuthChangeFailed, InvalidArgument, PermissionDenied, SynodError, Unauthenticated
 from replica.client.teams import teams_of
-from replica.console.auth.client_setup import ClientSetup, client_setup
-from replica.console.auth.rights import request_rights
-from replica.console.auth.visitors import Visitors
-from replica.console.rendering import redirect, render_page
-from replica.console.web.forms import read_form
-from replica.console.web.middleware import SAFE_METHODS
-from replica.console.web.teams import team_of
 from replica.kv.operations import Account
+from synod.console.auth.client_setup import ClientSetup, client_setup
+from synod.console.auth.rights import request_rights
+from synod.console.auth.visitors import Visitors
+from synod.console.rendering import redirect, render_page
+from synod.console.web.forms import read_form
+from synod.console.web.middleware import SAFE_METHODS
+from synod.console.web.teams import team_of
 
 Form: TypeAlias = ImmutableMultiDict[str, str]
 

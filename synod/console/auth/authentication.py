@@ -7,11 +7,11 @@ from starlette.responses import Response
 
 from replica.access.passwords import password_token
 from replica.client.errors import InvalidArgument, PermissionDenied, SynodError, Unauthenticated
-from replica.console.auth.sessions import SHARED_LIFETIME_S, new_session
-from replica.console.auth.visitors import Visitors
-from replica.console.rendering import redirect, render_page, requested_path
-from replica.console.web.forms import local_path, read_form, referring_path
-from replica.console.web.middleware import SAFE_METHODS
+from synod.console.auth.sessions import SHARED_LIFETIME_S, new_session
+from synod.console.auth.visitors import Visitors
+from synod.console.rendering import redirect, render_page, requested_path
+from synod.console.web.forms import local_path, read_form, referring_path
+from synod.console.web.middleware import SAFE_METHODS
 
 
 def form(request: Request, *, status: int = 200, problem: str = "") -> Response:

@@ -9,9 +9,9 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.settings import Settings
-from replica.console.web.certificates import read_certificates
-from replica.console.web.teams import TEAMS_PATH, public_url_of
+from synod.console.settings import Settings
+from synod.console.web.certificates import read_certificates
+from synod.console.web.teams import TEAMS_PATH, public_url_of
 
 CA_FILE: Final = "synod-ca.pem"
 CA_PATH: Final = f"/account/{CA_FILE}"

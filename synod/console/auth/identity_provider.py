@@ -19,10 +19,10 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from replica.client.errors import InvalidArgument, Unauthenticated, Unavailable
-from replica.console.settings import CLIENT_AUTH_METHODS, Settings, is_loopback
-from replica.console.web.certificates import read_certificates
 from replica.extras import extra
 from replica.system.https import trust_intermediates
+from synod.console.settings import CLIENT_AUTH_METHODS, Settings, is_loopback
+from synod.console.web.certificates import read_certificates
 
 with extra("oidc"):
     import requests

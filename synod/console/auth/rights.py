@@ -22,9 +22,9 @@ from replica.client.store import is_replaceable
 from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
 from replica.kv.auth.rights import token_rights
 from replica.kv.operations import Range, prefix_end
-from replica.metadata import AsyncMetadata
-from replica.metadata.errors import TeamRemoved
-from replica.metadata.storage.database import token_name, user_name
+from synod.metadata import AsyncMetadata
+from synod.metadata.errors import TeamRemoved
+from synod.metadata.storage.database import token_name, user_name
 
 T = TypeVar("T")
 

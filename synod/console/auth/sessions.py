@@ -22,8 +22,8 @@ from replica.access.passwords import parse_password_token
 from replica.client import AsyncStore
 from replica.client.auth import SignIns
 from replica.client.errors import AuthChangeFailed, Unauthenticated, Unsupported
-from replica.console.auth.cookie_keys import CookieKeys
 from replica.kv.operations import AuthFailure
+from synod.console.auth.cookie_keys import CookieKeys
 
 LOCAL_SESSIONS_MAX: Final = 1000
 """Beyond that, the least recently used must sign in again."""

@@ -17,13 +17,13 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from replica.client.errors import PermissionDenied, SynodError, Unauthenticated
-from replica.console.auth.visitors import Visitors
-from replica.console.rendering import redirect, render_page
-from replica.console.web.forms import local_path
-from replica.console.web.teams import public_url_of
+from synod.console.auth.visitors import Visitors
+from synod.console.rendering import redirect, render_page
+from synod.console.web.forms import local_path
+from synod.console.web.teams import public_url_of
 
 if TYPE_CHECKING:
-    from replica.console.auth.identity_provider import IdentityProvider, Tokens
+    from synod.console.auth.identity_provider import IdentityProvider, Tokens
 
 BEGIN_PATH: Final = "/sign-in/oidc"
 CALLBACK_PATH: Final = f"{BEGIN_PATH}/callback"

@@ -12,13 +12,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.errors import SynodError, Unauthenticated
-from replica.console.auth.cookie_keys import CookieKeys
-from replica.console.auth.rights import Caller
-from replica.console.auth.sessions import SHARED_LIFETIME_S, Session, Sessions
-from replica.console.settings import Settings
-from replica.console.stores.callers import CallerKey, CallerPool
-from replica.console.web.teams import public_url_of, team_of
-from replica.metadata import AsyncMetadata
+from synod.console.auth.cookie_keys import CookieKeys
+from synod.console.auth.rights import Caller
+from synod.console.auth.sessions import SHARED_LIFETIME_S, Session, Sessions
+from synod.console.settings import Settings
+from synod.console.stores.callers import CallerKey, CallerPool
+from synod.console.web.teams import public_url_of, team_of
+from synod.metadata import AsyncMetadata
 
 COOKIE: Final = "synod-console"
 

@@ -9,13 +9,13 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.rendering import object_url, redirect
-from replica.console.tables.columns import note_tag
-from replica.console.web.forms import read_form, referring_path
-from replica.metadata import Artifact, AsyncMetadata, Context, Execution, InvalidValue
-from replica.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
-from replica.metadata.lifecycle.trash import set_experiment_deleted
-from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
+from synod.console.rendering import object_url, redirect
+from synod.console.tables.columns import note_tag
+from synod.console.web.forms import read_form, referring_path
+from synod.metadata import Artifact, AsyncMetadata, Context, Execution, InvalidValue
+from synod.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
+from synod.metadata.lifecycle.trash import set_experiment_deleted
+from synod.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
 
 Action = Callable[[AsyncMetadata, int, Mapping[str, str]], Awaitable[object]]
 

@@ -8,16 +8,16 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.artifacts.scope import removable_locations
-from replica.console.rendering import render_page
-from replica.console.web.forms import local_path, read_form, referring_path
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import AnyObject, is_deleted
-from replica.metadata.space.collector import Policy
-from replica.metadata.space.deleter import delete_selection
-from replica.metadata.space.planner import Scope
-from replica.metadata.space.reports import describe_deletion
-from replica.metadata.storage.file_paths import to_location
+from synod.console.artifacts.scope import removable_locations
+from synod.console.rendering import render_page
+from synod.console.web.forms import local_path, read_form, referring_path
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import AnyObject, is_deleted
+from synod.metadata.space.collector import Policy
+from synod.metadata.space.deleter import delete_selection
+from synod.metadata.space.planner import Scope
+from synod.metadata.space.reports import describe_deletion
+from synod.metadata.storage.file_paths import to_location
 
 _TABLES: Final = {"execution": "/runs", "artifact": "/artifacts", "context": "/experiments"}
 

@@ -13,15 +13,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.errors import NotCommitted, PermissionDenied, SynodError, Unauthenticated, Unavailable
-from replica.console.editing.deletion import delete_permanently
-from replica.console.pages.query_params import parse_ids
-from replica.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
-from replica.console.pages.tables import list_experiments
-from replica.console.rendering import redirect, render_page
-from replica.console.web.forms import local_path, read_form, referring_path
-from replica.metadata import AsyncMetadata, Execution, NotFound
-from replica.metadata.lifecycle.editing import move_run, rename_run
-from replica.metadata.lifecycle.trash import set_run_deleted
+from synod.console.editing.deletion import delete_permanently
+from synod.console.pages.query_params import parse_ids
+from synod.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
+from synod.console.pages.tables import list_experiments
+from synod.console.rendering import redirect, render_page
+from synod.console.web.forms import local_path, read_form, referring_path
+from synod.metadata import AsyncMetadata, Execution, NotFound
+from synod.metadata.lifecycle.editing import move_run, rename_run
+from synod.metadata.lifecycle.trash import set_run_deleted
 
 ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
 

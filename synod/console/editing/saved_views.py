@@ -9,14 +9,14 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.rendering import build_url, redirect
-from replica.console.web.forms import local_path, read_form, referring_path
-from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue
-from replica.metadata.properties import validate_name
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
-from replica.metadata.storage.transaction import TransactionBuilder
 from replica.text.output import natural_key
+from synod.console.rendering import build_url, redirect
+from synod.console.web.forms import local_path, read_form, referring_path
+from synod.metadata import AlreadyExists, AsyncMetadata, InvalidValue
+from synod.metadata.properties import validate_name
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
+from synod.metadata.storage.transaction import TransactionBuilder
 
 URL_CHARACTERS_MAX: Final = 6000
 """nginx refuses a request line of more than 8 KiB."""

@@ -13,26 +13,26 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route, compile_path
 
 from replica.client import errors as client_errors
-from replica.console.artifacts import file_api
-from replica.console.artifacts.tree import RunTrees
-from replica.console.auth.visitors import Visitors
-from replica.console.mlflow import codec, logged_models, registry, tracking
-from replica.console.mlflow.browsers import check_page_access
-from replica.console.mlflow.clients import ApiClients, tokens_of
-from replica.console.mlflow.endpoint import Endpoint
-from replica.console.mlflow.file_names import listed_names
-from replica.console.mlflow.presigned import UNSUPPORTED, PresignedTransfers
-from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
-from replica.console.mlflow.traces import routes as trace_routes
-from replica.console.mlflow.traces.otlp import export_spans
-from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
-from replica.console.stores.callers import CallerPool
-from replica.console.web.teams import NATIVE_API, NO_TEAM, lacks_team
-from replica.datasets.content import errors as content_errors
-from replica.metadata import errors as metadata_errors
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.mlflow.validation import require
+from synod.console.artifacts import file_api
+from synod.console.artifacts.tree import RunTrees
+from synod.console.auth.visitors import Visitors
+from synod.console.mlflow import codec, logged_models, registry, tracking
+from synod.console.mlflow.browsers import check_page_access
+from synod.console.mlflow.clients import ApiClients, tokens_of
+from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.file_names import listed_names
+from synod.console.mlflow.presigned import UNSUPPORTED, PresignedTransfers
+from synod.console.mlflow.proxy import ArtifactProxy, to_file_infos
+from synod.console.mlflow.traces import routes as trace_routes
+from synod.console.mlflow.traces.otlp import export_spans
+from synod.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
+from synod.console.stores.callers import CallerPool
+from synod.console.web.teams import NATIVE_API, NO_TEAM, lacks_team
+from synod.datasets.content import errors as content_errors
+from synod.metadata import errors as metadata_errors
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.validation import require
 
 MLFLOW_VERSION: Final = "3.18.0"
 """The release of MLflow whose API this follows. Clients choose their calls by it."""
@@ -220,7 +220,7 @@ class MlflowApi:
         raise unserved_error(method, path)
 
     async def _graphql(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
-        from replica.console.mlflow.graphql.execution import execute  # slow to import, and only the web UI needs it
+        from synod.console.mlflow.graphql.execution import execute  # slow to import, and only the web UI needs it
 
         endpoints = {endpoint.path: endpoint for endpoint in self._endpoints()}
         body = await _read_json(request, GRAPHQL_BYTES_MAX)

@@ -11,15 +11,15 @@ from starlette.requests import Request
 
 from replica.access.passwords import password_token
 from replica.client.errors import Unauthenticated, Unavailable
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.scope import confined_directory
-from replica.console.auth.rights import Caller
-from replica.console.stores.callers import CallerKey, CallerPool
-from replica.console.web.middleware import SAFE_METHODS
-from replica.console.web.teams import team_of
 from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.store import MlflowStore
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.scope import confined_directory
+from synod.console.auth.rights import Caller
+from synod.console.stores.callers import CallerKey, CallerPool
+from synod.console.web.middleware import SAFE_METHODS
+from synod.console.web.teams import team_of
+from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.store import MlflowStore
 
 
 def tokens_of(authorization: str) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from replica.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.store import MlflowStore
 
 
 class Endpoint(NamedTuple):

@@ -8,9 +8,9 @@ import logging
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from replica.datasets.content.manifest import Block, pack_blocks
-from replica.datasets.content.publishing.chunker import TARGET_BYTES_MAX, target_block_size
-from replica.metadata.objects.file_registry import Content
+from synod.datasets.content.manifest import Block, pack_blocks
+from synod.datasets.content.publishing.chunker import TARGET_BYTES_MAX, target_block_size
+from synod.metadata.objects.file_registry import Content
 
 BLOCK_BYTES_MIN: Final = 8 << 20
 """A file up to this size is one block, and so is hashed only once."""

@@ -13,18 +13,18 @@ from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from replica.client.errors import Closed, PermissionDenied, SynodError, Unauthenticated, WrongCluster
-from replica.console.auth.rights import Caller
-from replica.console.pages.table_query import NEWEST, TableQuery
-from replica.console.stores.callers import CallerPool
-from replica.metadata import FilterError
-from replica.metadata.errors import TeamRemoved
-from replica.metadata.identifiers import mlflow_experiment_id
-from replica.metadata.index import engine
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.throttle import THROTTLE, Throttle
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.model import Context, is_deleted
+from synod.console.auth.rights import Caller
+from synod.console.pages.table_query import NEWEST, TableQuery
+from synod.console.stores.callers import CallerPool
+from synod.metadata import FilterError
+from synod.metadata.errors import TeamRemoved
+from synod.metadata.identifiers import mlflow_experiment_id
+from synod.metadata.index import engine
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.throttle import THROTTLE, Throttle
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.model import Context, is_deleted
 
 T = TypeVar("T")
 

@@ -11,11 +11,11 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.mlflow.web_ui import UI_PATH
-from replica.console.pages.curve_data import COMPARED_MAX
-from replica.console.rendering import build_url, object_url, redirect, versions_url
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.store import MlflowStore
+from synod.console.mlflow.web_ui import UI_PATH
+from synod.console.pages.curve_data import COMPARED_MAX
+from synod.console.rendering import build_url, object_url, redirect, versions_url
+from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.store import MlflowStore
 
 _RUN_IDS: Final = msgspec.json.Decoder(Annotated[list[str], msgspec.Meta(max_length=COMPARED_MAX)])
 

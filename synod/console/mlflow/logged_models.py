@@ -6,11 +6,11 @@ from typing import Annotated, Final, Literal, get_args
 
 import msgspec
 
-from replica.console.mlflow.endpoint import Endpoint
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.models.entities import DatasetFilter, ModelOrder, ModelStatus
-from replica.metadata.mlflow.models.logged_search import PAGE_MODELS
+from synod.console.mlflow.endpoint import Endpoint
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.models.entities import DatasetFilter, ModelOrder, ModelStatus
+from synod.metadata.mlflow.models.logged_search import PAGE_MODELS
 
 
 class Create(msgspec.Struct):

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from replica.console.artifacts.responses import content_disposition
-from replica.console.artifacts.root import ArtifactRoot, check_path, join
-from replica.console.mlflow.endpoint import Endpoint
-from replica.console.mlflow.proxy import ArtifactProxy
-from replica.console.mlflow.uploads import DIGEST_WAIT_S
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.mlflow.validation import require
+from synod.console.artifacts.responses import content_disposition
+from synod.console.artifacts.root import ArtifactRoot, check_path, join
+from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.proxy import ArtifactProxy
+from synod.console.mlflow.uploads import DIGEST_WAIT_S
+from synod.metadata.mlflow.errors import invalid, not_found
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.validation import require
 
 if TYPE_CHECKING:
-    from replica.console.artifacts.s3 import S3Transfers
+    from synod.console.artifacts.s3 import S3Transfers
 
 UNSUPPORTED: Final = "Multipart upload is not supported for the current artifact repository: presigned URLs need S3."
 """MLflow 2's client falls back to a plain upload only if the message starts with the words before the colon."""

@@ -11,25 +11,25 @@ from cachetools import LRUCache
 from starlette.responses import Response
 
 from replica.client.errors import PermissionDenied
-from replica.console.artifacts.pinned import check_pinned_listing
-from replica.console.artifacts.responses import file_response
-from replica.console.artifacts.root import Entry, check_path, join
-from replica.console.artifacts.tree import FileTree, RunTrees
-from replica.console.mlflow.endpoint import Endpoint
-from replica.console.mlflow.file_names import decode_name, listed_names
-from replica.console.mlflow.hashing import DigestTasks
-from replica.console.mlflow.registry import CreateVersion, VersionRequest
-from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
-from replica.console.mlflow.thumbnails import original_of, with_thumbnails
-from replica.console.mlflow.uploads import ArtifactUploads
-from replica.console.mlflow.version_downloads import check_listing, download_uri, own_directory, require_complete
-from replica.console.mlflow.version_files import create_version
-from replica.metadata import Artifact
-from replica.metadata.identifiers import PROXY
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.file_paths import pinned_copy
+from synod.console.artifacts.pinned import check_pinned_listing
+from synod.console.artifacts.responses import file_response
+from synod.console.artifacts.root import Entry, check_path, join
+from synod.console.artifacts.tree import FileTree, RunTrees
+from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.file_names import decode_name, listed_names
+from synod.console.mlflow.hashing import DigestTasks
+from synod.console.mlflow.registry import CreateVersion, VersionRequest
+from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from synod.console.mlflow.thumbnails import original_of, with_thumbnails
+from synod.console.mlflow.uploads import ArtifactUploads
+from synod.console.mlflow.version_downloads import check_listing, download_uri, own_directory, require_complete
+from synod.console.mlflow.version_files import create_version
+from synod.metadata import Artifact
+from synod.metadata.identifiers import PROXY
+from synod.metadata.mlflow.errors import invalid, not_found
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.space.released import read_deleted
+from synod.metadata.storage.file_paths import pinned_copy
 
 DECODED_DIRECTORIES_MAX: Final = 32
 """Directories whose decoded names are cached, so that downloading one does not list it for every file."""

@@ -6,10 +6,10 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from replica.console.mlflow.endpoint import Endpoint
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.models.search import VERSIONS_MAX
+from synod.console.mlflow.endpoint import Endpoint
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.models.search import VERSIONS_MAX
 
 Required: TypeAlias = Annotated[str, msgspec.Meta(min_length=1)]
 

@@ -6,16 +6,16 @@ import asyncio
 import re
 from typing import Final, NamedTuple
 
-from replica.console.artifacts.root import ArtifactRoot, check_path, join
-from replica.console.artifacts.scope import ArtifactScope
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
-from replica.metadata import Artifact, Execution
-from replica.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import MODEL_TYPE
-from replica.metadata.storage.file_paths import is_pinned
-from replica.metadata.uploads.files import upload_id
+from synod.console.artifacts.root import ArtifactRoot, check_path, join
+from synod.console.artifacts.scope import ArtifactScope
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.metadata import Artifact, Execution
+from synod.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
+from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.model import MODEL_TYPE
+from synod.metadata.storage.file_paths import is_pinned
+from synod.metadata.uploads.files import upload_id
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from replica.console.artifacts.root import Entry
-from replica.metadata.assets.media_names import THUMBNAIL, parse_media_name
+from synod.console.artifacts.root import Entry
+from synod.metadata.assets.media_names import THUMBNAIL, parse_media_name
 
 
 def with_thumbnails(directory: str, entries: list[Entry]) -> list[Entry]:

@@ -6,10 +6,10 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 
 from msgspec import Struct
 
-from replica.console.mlflow.endpoint import Endpoint
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair, Status, ViewType
-from replica.metadata.mlflow.history import BULK_POINTS_MAX, SAMPLE_POINTS_MAX
+from synod.console.mlflow.endpoint import Endpoint
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair, Status, ViewType
+from synod.metadata.mlflow.history import BULK_POINTS_MAX, SAMPLE_POINTS_MAX
 
 PAGE_RESULTS: Final = 1000
 

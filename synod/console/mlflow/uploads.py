@@ -10,27 +10,27 @@ from functools import partial
 from typing import Final
 
 from replica.client.errors import SynodError
-from replica.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
-from replica.console.artifacts.tree import RunTrees
-from replica.console.mlflow.hashing import BlockHasher, DigestTasks
-from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
-from replica.datasets.content.errors import NoData
-from replica.datasets.content.publishing.digests import digest_file
-from replica.datasets.content.storage.sources import STREAM_BYTES, Source
-from replica.metadata import Artifact, AsyncMetadata
-from replica.metadata.assets.file_tree import is_within, relative_name
-from replica.metadata.assets.models import SOURCE_ROLE
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.objects.file_registry import Content
-from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.replacements import is_uploaded_spans, note_replacement
-from replica.metadata.uploads.file_locks import FileLock, UploadTarget
-from replica.metadata.uploads.files import require_write_access, unregister_model_files
-from replica.metadata.uploads.manifests import check_deletion, follow_deletion, model_type_number
+from synod.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
+from synod.console.artifacts.tree import RunTrees
+from synod.console.mlflow.hashing import BlockHasher, DigestTasks
+from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from synod.datasets.content.errors import NoData
+from synod.datasets.content.publishing.digests import digest_file
+from synod.datasets.content.storage.sources import STREAM_BYTES, Source
+from synod.metadata import Artifact, AsyncMetadata
+from synod.metadata.assets.file_tree import is_within, relative_name
+from synod.metadata.assets.models import SOURCE_ROLE
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound, WrongState
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.objects.file_registry import Content
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces.replacements import is_uploaded_spans, note_replacement
+from synod.metadata.uploads.file_locks import FileLock, UploadTarget
+from synod.metadata.uploads.files import require_write_access, unregister_model_files
+from synod.metadata.uploads.manifests import check_deletion, follow_deletion, model_type_number
 
 DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""

@@ -8,23 +8,23 @@ from __future__ import annotations
 import asyncio
 import os
 
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import RunTrees, list_sizes
-from replica.console.mlflow.registry import VersionRequest
-from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
-from replica.datasets.content.storage.listing import abbreviate
-from replica.datasets.content.storage.sources import local_path
-from replica.metadata import Artifact
-from replica.metadata.identifiers import PROXY
-from replica.metadata.mlflow.errors import MlflowError, not_found
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import DETAILS_PROPERTY
-from replica.metadata.objects.file_registry import lists_files
-from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.storage.keys import trailing_id, type_prefix
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.uploads.locations import proxied_path
-from replica.metadata.uploads.manifests import model_type_number, read_files
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import RunTrees, list_sizes
+from synod.console.mlflow.registry import VersionRequest
+from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
+from synod.datasets.content.storage.listing import abbreviate
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata import Artifact
+from synod.metadata.identifiers import PROXY
+from synod.metadata.mlflow.errors import MlflowError, not_found
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.model import DETAILS_PROPERTY
+from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.storage.keys import trailing_id, type_prefix
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.locations import proxied_path
+from synod.metadata.uploads.manifests import model_type_number, read_files
 
 
 async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequest) -> object:

@@ -13,27 +13,27 @@ from typing import Final
 
 import msgspec
 
-from replica.console.artifacts.root import check_path, join
-from replica.console.artifacts.tree import Mount, RunTrees, list_sizes
-from replica.console.mlflow.hashing import DigestTasks
-from replica.console.mlflow.registry import CreateVersion
-from replica.console.mlflow.run_paths import ProxyPaths, RunPath
-from replica.console.mlflow.uploads import DIGEST_WAIT_S, copy_file
-from replica.datasets.content.errors import UnsafeName
-from replica.datasets.content.manifest import MANIFEST, File
-from replica.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
-from replica.metadata.assets.models import SOURCE_ROLE, VersionFiles
-from replica.metadata.assets.stored_files import map_in_threads
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.models.sources import Source
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.objects.file_registry import Registration, lists_files
-from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.uploads.files import require_write_access
-from replica.metadata.uploads.manifests import (
+from synod.console.artifacts.root import check_path, join
+from synod.console.artifacts.tree import Mount, RunTrees, list_sizes
+from synod.console.mlflow.hashing import DigestTasks
+from synod.console.mlflow.registry import CreateVersion
+from synod.console.mlflow.run_paths import ProxyPaths, RunPath
+from synod.console.mlflow.uploads import DIGEST_WAIT_S, copy_file
+from synod.datasets.content.errors import UnsafeName
+from synod.datasets.content.manifest import MANIFEST, File
+from synod.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
+from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
+from synod.metadata.assets.stored_files import map_in_threads
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.models.sources import Source
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.objects.file_registry import Registration, lists_files
+from synod.metadata.space.released import read_deleted
+from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.files import require_write_access
+from synod.metadata.uploads.manifests import (
     complete_manifest,
     read_files,
     read_registrations,

@@ -10,10 +10,10 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Proc
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from replica.console.monitoring.readiness import Readiness
-from replica.console.stores.callers import CallerPool
-from replica.console.stores.indexes import IndexPool
-from replica.metadata.metrics.merger import UpkeepCounts
+from synod.console.monitoring.readiness import Readiness
+from synod.console.stores.callers import CallerPool
+from synod.console.stores.indexes import IndexPool
+from synod.metadata.metrics.merger import UpkeepCounts
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 

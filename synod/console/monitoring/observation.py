@@ -15,7 +15,7 @@ from typing import Final
 from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from replica.console.web.middleware import PROBE_PATHS
+from synod.console.web.middleware import PROBE_PATHS
 
 OTHER_ROUTE: Final = "other"
 """Stands for every request that no route has handled."""

@@ -16,9 +16,9 @@ from replica.client.errors import SynodError
 from replica.client.port import scheme_of
 from replica.client.transport.grpc import GrpcPort
 from replica.client.transport.interface import PortOptions
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.auth.rights import Caller
-from replica.console.settings import Settings
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.auth.rights import Caller
+from synod.console.settings import Settings
 
 CHECK_TIMEOUT_S: Final = 2.0
 

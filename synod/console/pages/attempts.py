@@ -7,13 +7,13 @@ import asyncio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.compare import Row
-from replica.console.pages.curve_data import attempt_metric_names, attempt_numbers
-from replica.console.pages.metric_search import search_metrics
-from replica.console.rendering import render_page
-from replica.console.tables.related import read_experiments
-from replica.metadata import AsyncMetadata, Execution
 from replica.text.output import natural_key
+from synod.console.pages.compare import Row
+from synod.console.pages.curve_data import attempt_metric_names, attempt_numbers
+from synod.console.pages.metric_search import search_metrics
+from synod.console.rendering import render_page
+from synod.console.tables.related import read_experiments
+from synod.metadata import AsyncMetadata, Execution
 
 
 async def show_attempts(request: Request, run: Execution, revision: int, at: int | None) -> Response:

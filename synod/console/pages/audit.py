@@ -7,10 +7,10 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.query_params import integer_param
-from replica.console.rendering import render_page
-from replica.metadata import AsyncMetadata
-from replica.metadata.storage.audit import latest_records
+from synod.console.pages.query_params import integer_param
+from synod.console.rendering import render_page
+from synod.metadata import AsyncMetadata
+from synod.metadata.storage.audit import latest_records
 
 ROWS: Final = 100
 

@@ -9,8 +9,8 @@ from starlette.responses import Response
 
 from replica.client import Indefinite, InvalidArgument, ReplicaStatus, Unavailable, Unsupported
 from replica.client.status import describe_retention
-from replica.console.rendering import render_page
-from replica.metadata import AsyncMetadata
+from synod.console.rendering import render_page
+from synod.metadata import AsyncMetadata
 
 
 async def replicas(request: Request) -> Response:

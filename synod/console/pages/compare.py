@@ -10,18 +10,18 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.curve_data import COMPARED_MAX
-from replica.console.pages.metric_search import search_metrics
-from replica.console.pages.query_params import id_list_param
-from replica.console.pages.run_list import list_runs
-from replica.console.plots.axes import axes_of
-from replica.console.rendering import render_page
-from replica.console.tables.columns import is_internal
-from replica.console.tables.groups import value_key
-from replica.console.tables.hyperparameters import is_output_name, varying_names
-from replica.console.tables.related import for_display, read_related
-from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.model import RUN_TYPE, AnyObject
+from synod.console.pages.curve_data import COMPARED_MAX
+from synod.console.pages.metric_search import search_metrics
+from synod.console.pages.query_params import id_list_param
+from synod.console.pages.run_list import list_runs
+from synod.console.plots.axes import axes_of
+from synod.console.rendering import render_page
+from synod.console.tables.columns import is_internal
+from synod.console.tables.groups import value_key
+from synod.console.tables.hyperparameters import is_output_name, varying_names
+from synod.console.tables.related import for_display, read_related
+from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata.model import RUN_TYPE, AnyObject
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):

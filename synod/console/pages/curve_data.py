@@ -13,19 +13,19 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.grouping import find_groups
-from replica.console.pages.query_params import id_list_param, integer_param
-from replica.console.pages.table_query import TableQuery
-from replica.console.pages.tables import GROUPED_MAX, PLOTTED_GROUPS_MAX
-from replica.console.plots.curves import CurveCache
-from replica.console.plots.history_curves import PlotOptions, draw_attempts, draw_shared
-from replica.console.plots.x_metric import values_at
-from replica.console.tables.groups import MeanCurve, RunGroup
-from replica.console.tables.labels import read_labels
-from replica.console.tables.related import read_summaries
-from replica.metadata import AsyncMetadata
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.metrics.names import is_system_metric
+from synod.console.pages.grouping import find_groups
+from synod.console.pages.query_params import id_list_param, integer_param
+from synod.console.pages.table_query import TableQuery
+from synod.console.pages.tables import GROUPED_MAX, PLOTTED_GROUPS_MAX
+from synod.console.plots.curves import CurveCache
+from synod.console.plots.history_curves import PlotOptions, draw_attempts, draw_shared
+from synod.console.plots.x_metric import values_at
+from synod.console.tables.groups import MeanCurve, RunGroup
+from synod.console.tables.labels import read_labels
+from synod.console.tables.related import read_summaries
+from synod.metadata import AsyncMetadata
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.metrics.names import is_system_metric
 
 COMPARED_MAX: Final = 50
 """Runs on one plot, or in one mean curve."""

@@ -15,18 +15,18 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.artifacts.data_roots import DataRoots
-from replica.console.rendering import render_page
-from replica.console.web.teams import team_of
-from replica.datasets.content import ContentError, Data
-from replica.datasets.content.cache import Cache, default_cache_directory
-from replica.datasets.exploration import Diff, Profile, diff, profile
-from replica.datasets.exploration.lineage import recorded
-from replica.datasets.interfaces import MADE_BY, is_report
 from replica.extras import extra
 from replica.files.atomic_files import write_atomically
-from replica.metadata import Artifact, AsyncMetadata
-from replica.metadata.model import PUBLISHED, PURGED, asset_name_of
+from synod.console.artifacts.data_roots import DataRoots
+from synod.console.rendering import render_page
+from synod.console.web.teams import team_of
+from synod.datasets.content import ContentError, Data
+from synod.datasets.content.cache import Cache, default_cache_directory
+from synod.datasets.exploration import Diff, Profile, diff, profile
+from synod.datasets.exploration.lineage import recorded
+from synod.datasets.interfaces import MADE_BY, is_report
+from synod.metadata import Artifact, AsyncMetadata
+from synod.metadata.model import PUBLISHED, PURGED, asset_name_of
 
 REPORTS_MAX: Final = 200
 """The newest dependants of a version are searched for its reports."""
@@ -122,7 +122,7 @@ async def show(request: Request) -> Response:
 async def _read_data(request: Request, version: Artifact, revision: int, values: dict[str, Any]) -> None:
     """Add to the page's values what needs the data themselves."""
     with extra("data"):
-        from replica.console.tables.data_previews import LimitReached, preview
+        from synod.console.tables.data_previews import LimitReached, preview
 
     analyst: Analyst = request.app.state.analyst
     split, other = (request.query_params.get(name, "") for name in ("split", "with"))
@@ -186,7 +186,7 @@ def _tables(data: Data) -> list[Data]:
 
 def _check_decoded_size(versions: Sequence[Data], limit: int) -> None:
     with extra("data"):
-        from replica.console.tables.data_previews import check_decoded_size
+        from synod.console.tables.data_previews import check_decoded_size
 
     check_decoded_size([table for each in versions for table in _tables(each)], limit)
 

@@ -14,19 +14,19 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.errors import SynodError
-from replica.console.artifacts.responses import DOWNLOAD
-from replica.console.pages.table_query import TableQuery
-from replica.console.rendering import PLURALS, format_time
-from replica.console.tables.columns import Column, available_columns, cells, duration_ms
-from replica.console.tables.related import read_experiments, read_related
-from replica.console.web.streaming import ClosingResponse
-from replica.metadata import AsyncMetadata, Execution
-from replica.metadata.model import AnyObject, Kind
-from replica.metadata.objects.spellings import TextColumns
-from replica.metadata.query.finder import LIMIT_MAX
-from replica.metadata.query.plan import parse_order
 from replica.text.output import json_text
 from replica.text.spreadsheets import escape_formulas
+from synod.console.artifacts.responses import DOWNLOAD
+from synod.console.pages.table_query import TableQuery
+from synod.console.rendering import PLURALS, format_time
+from synod.console.tables.columns import Column, available_columns, cells, duration_ms
+from synod.console.tables.related import read_experiments, read_related
+from synod.console.web.streaming import ClosingResponse
+from synod.metadata import AsyncMetadata, Execution
+from synod.metadata.model import AnyObject, Kind
+from synod.metadata.objects.spellings import TextColumns
+from synod.metadata.query.finder import LIMIT_MAX
+from synod.metadata.query.plan import parse_order
 
 BATCH_ROWS: Final = 100
 """Rows whose metrics, parameters and tags are in memory at once."""

@@ -13,23 +13,23 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.artifacts.figures import FIGURE_BYTES_MAX, FIGURE_SUFFIXES, parse_figure
-from replica.console.artifacts.responses import file_response, image_type
-from replica.console.artifacts.root import ArtifactRoot, check_path
-from replica.console.artifacts.scope import ArtifactScope
-from replica.console.artifacts.tables import TABLE_BYTES_MAX, TABLE_SUFFIXES, Table, parse_table
-from replica.console.artifacts.tree import FileTree, RunTrees
-from replica.console.pages.query_params import integer_param
-from replica.console.rendering import render_page
-from replica.console.tables.related import read_experiments
-from replica.datasets.content import ContentError, NoData, UnsafeName
-from replica.metadata import Artifact, AsyncMetadata, Execution
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.run_directories import read_run_directory
-from replica.metadata.model import PURGED, AnyObject
-from replica.metadata.tracking.capture.logs import tracebacks_of
-from replica.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
 from replica.text.output import natural_key
+from synod.console.artifacts.figures import FIGURE_BYTES_MAX, FIGURE_SUFFIXES, parse_figure
+from synod.console.artifacts.responses import file_response, image_type
+from synod.console.artifacts.root import ArtifactRoot, check_path
+from synod.console.artifacts.scope import ArtifactScope
+from synod.console.artifacts.tables import TABLE_BYTES_MAX, TABLE_SUFFIXES, Table, parse_table
+from synod.console.artifacts.tree import FileTree, RunTrees
+from synod.console.pages.query_params import integer_param
+from synod.console.rendering import render_page
+from synod.console.tables.related import read_experiments
+from synod.datasets.content import ContentError, NoData, UnsafeName
+from synod.metadata import Artifact, AsyncMetadata, Execution
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.run_directories import read_run_directory
+from synod.metadata.model import PURGED, AnyObject
+from synod.metadata.tracking.capture.logs import tracebacks_of
+from synod.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
 
 ENTRIES_PER_PAGE: Final = 200
 

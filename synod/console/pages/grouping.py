@@ -7,15 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.console.pages.table_query import ALL_BUT_SEED, TableQuery
-from replica.console.tables.columns import Column, cells
-from replica.console.tables.groups import RunGroup, group_runs, rank_groups, splitting_names
-from replica.console.tables.hyperparameters import is_hyperparameter, varying_names
-from replica.console.tables.related import for_display, read_columns
-from replica.metadata import AsyncMetadata, InvalidValue, Page
-from replica.metadata.model import RUN_TYPE, AnyObject
-from replica.metadata.objects.params import PREVIEW_PARAMS, read_params
-from replica.metadata.query.plan import RelatedData, field_getter, parse_order, parse_orders
+from synod.console.pages.table_query import ALL_BUT_SEED, TableQuery
+from synod.console.tables.columns import Column, cells
+from synod.console.tables.groups import RunGroup, group_runs, rank_groups, splitting_names
+from synod.console.tables.hyperparameters import is_hyperparameter, varying_names
+from synod.console.tables.related import for_display, read_columns
+from synod.metadata import AsyncMetadata, InvalidValue, Page
+from synod.metadata.model import RUN_TYPE, AnyObject
+from synod.metadata.objects.params import PREVIEW_PARAMS, read_params
+from synod.metadata.query.plan import RelatedData, field_getter, parse_order, parse_orders
 
 WIDE_RUNS_MAX: Final = 100
 """Runs with `PREVIEW_PARAMS` parameters or more that are read whole to group them by all."""

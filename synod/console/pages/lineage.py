@@ -8,12 +8,12 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.query_params import choice_param, integer_param
-from replica.console.plots.lineage_layout import arrange
-from replica.console.rendering import render_page
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import FILE_TYPE
-from replica.metadata.results import Lineage
+from synod.console.pages.query_params import choice_param, integer_param
+from synod.console.plots.lineage_layout import arrange
+from synod.console.rendering import render_page
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import FILE_TYPE
+from synod.metadata.results import Lineage
 
 NODES_MAX: Final = 300
 """Nodes that are drawn. Those with further neighbours are marked."""

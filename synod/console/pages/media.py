@@ -13,22 +13,22 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.artifacts.figures import FIGURE_BYTES_MAX, parse_figure
-from replica.console.artifacts.responses import image_type
-from replica.console.artifacts.root import ArtifactRoot, join
-from replica.console.artifacts.scope import ArtifactScope
-from replica.console.artifacts.tables import TABLE_BYTES_MAX, parse_table
-from replica.console.artifacts.tree import FileTree
-from replica.console.pages.curve_data import COMPARED_MAX
-from replica.console.pages.files import as_http_error, locate_file, read_tree
-from replica.console.pages.query_params import id_list_param, integer_param
-from replica.console.tables.labels import read_labels
-from replica.datasets.content import NoData
-from replica.metadata import Artifact, AsyncMetadata, Execution
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.attempts.media import IMAGES_TAG, TABLES_TAG, listed_tables
-from replica.metadata.batching import map_concurrently
-from replica.metadata.space.released import read_deleted
+from synod.console.artifacts.figures import FIGURE_BYTES_MAX, parse_figure
+from synod.console.artifacts.responses import image_type
+from synod.console.artifacts.root import ArtifactRoot, join
+from synod.console.artifacts.scope import ArtifactScope
+from synod.console.artifacts.tables import TABLE_BYTES_MAX, parse_table
+from synod.console.artifacts.tree import FileTree
+from synod.console.pages.curve_data import COMPARED_MAX
+from synod.console.pages.files import as_http_error, locate_file, read_tree
+from synod.console.pages.query_params import id_list_param, integer_param
+from synod.console.tables.labels import read_labels
+from synod.datasets.content import NoData
+from synod.metadata import Artifact, AsyncMetadata, Execution
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.attempts.media import IMAGES_TAG, TABLES_TAG, listed_tables
+from synod.metadata.batching import map_concurrently
+from synod.metadata.space.released import read_deleted
 
 HISTOGRAMS_MAX: Final = 100
 """In one request."""

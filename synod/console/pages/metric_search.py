@@ -8,11 +8,11 @@ from typing import Final
 import msgspec
 from starlette.requests import Request
 
-from replica.console.pages.query_params import integer_param
-from replica.console.rendering import build_url
-from replica.console.tables.columns import SYSTEM_METRICS
-from replica.metadata.metrics.ranking import rank_metrics
-from replica.metadata.model import MetricSummary
+from synod.console.pages.query_params import integer_param
+from synod.console.rendering import build_url
+from synod.console.tables.columns import SYSTEM_METRICS
+from synod.metadata.metrics.ranking import rank_metrics
+from synod.metadata.model import MetricSummary
 
 METRICS_PER_PAGE: Final = 24
 

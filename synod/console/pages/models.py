@@ -10,25 +10,25 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.query_params import integer_param
-from replica.console.rendering import render_page
-from replica.console.tables.columns import SYSTEM_METRICS, SYSTEM_TAGS
-from replica.console.tables.related import read_summaries
-from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
-from replica.metadata.assets.models import ModelHead
-from replica.metadata.assets.stages import stage_of
-from replica.metadata.index.definitions import Partition
-from replica.metadata.index.view import View
-from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
-from replica.metadata.query.indexed_models import IndexedModels
-from replica.metadata.scores.version_metrics import (
+from synod.console.pages.query_params import integer_param
+from synod.console.rendering import render_page
+from synod.console.tables.columns import SYSTEM_METRICS, SYSTEM_TAGS
+from synod.console.tables.related import read_summaries
+from synod.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
+from synod.metadata.assets.models import ModelHead
+from synod.metadata.assets.stages import stage_of
+from synod.metadata.index.definitions import Partition
+from synod.metadata.index.view import View
+from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+from synod.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
+from synod.metadata.query.indexed_models import IndexedModels
+from synod.metadata.scores.version_metrics import (
     VersionMetrics,
     describe_doubt,
     ordered_metric,
     sort_versions,
 )
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.keys import EdgeCode
 
 T = TypeVar("T")
 

@@ -10,21 +10,21 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.attempts import show_attempts
-from replica.console.pages.metric_search import has_curve, search_metrics
-from replica.console.pages.query_params import integer_param
-from replica.console.pages.relatives import RunRelatives, read_relatives
-from replica.console.pages.run_list import read_best_runs
-from replica.console.pages.run_models import RunModels, tabulate_models, versions_among
-from replica.console.rendering import build_url, object_url, redirect, render_page
-from replica.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
-from replica.console.tables.related import for_display, read_summaries
-from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
-from replica.metadata.model import EXPERIMENT, FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary
-from replica.metadata.query.plan import RelatedData
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.storage.keys import type_number
-from replica.metadata.tracking.capture.logs import tracebacks_of
+from synod.console.pages.attempts import show_attempts
+from synod.console.pages.metric_search import has_curve, search_metrics
+from synod.console.pages.query_params import integer_param
+from synod.console.pages.relatives import RunRelatives, read_relatives
+from synod.console.pages.run_list import read_best_runs
+from synod.console.pages.run_models import RunModels, tabulate_models, versions_among
+from synod.console.rendering import build_url, object_url, redirect, render_page
+from synod.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
+from synod.console.tables.related import for_display, read_summaries
+from synod.metadata import AsyncMetadata, Edge, Execution, TypeDef
+from synod.metadata.model import EXPERIMENT, FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary
+from synod.metadata.query.plan import RelatedData
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.keys import type_number
+from synod.metadata.tracking.capture.logs import tracebacks_of
 
 NEIGHBOURS_MAX: Final = 200
 """Related objects that are listed under one heading; the rest are counted."""

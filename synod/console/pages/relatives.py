@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from replica.metadata import AsyncMetadata, Execution, ForkSource, TypeDef
-from replica.metadata.attempts.forks import SOURCE_TAG
-from replica.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
+from synod.metadata import AsyncMetadata, Execution, ForkSource, TypeDef
+from synod.metadata.attempts.forks import SOURCE_TAG
+from synod.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
 
 
 class RunRelatives(msgspec.Struct, frozen=True):

@@ -9,17 +9,17 @@ from typing import Final
 import msgspec
 from starlette.requests import Request
 
-from replica.console.pages.curve_data import COMPARED_MAX
-from replica.console.pages.query_params import choice_param
-from replica.console.pages.table_query import NEWEST, TableQuery
-from replica.console.tables.columns import quote_metric
-from replica.console.tables.labels import label_runs, number_namesakes
-from replica.console.tables.related import for_display
-from replica.metadata import AsyncMetadata, Page
-from replica.metadata.attempts.forks import SOURCE_TAG
-from replica.metadata.metrics.ranking import best_direction, rank_metrics
-from replica.metadata.model import LATER_FAILURE_TAG, AnyObject, Best, TypeDef
-from replica.metadata.query.plan import RelatedData
+from synod.console.pages.curve_data import COMPARED_MAX
+from synod.console.pages.query_params import choice_param
+from synod.console.pages.table_query import NEWEST, TableQuery
+from synod.console.tables.columns import quote_metric
+from synod.console.tables.labels import label_runs, number_namesakes
+from synod.console.tables.related import for_display
+from synod.metadata import AsyncMetadata, Page
+from synod.metadata.attempts.forks import SOURCE_TAG
+from synod.metadata.metrics.ranking import best_direction, rank_metrics
+from synod.metadata.model import LATER_FAILURE_TAG, AnyObject, Best, TypeDef
+from synod.metadata.query.plan import RelatedData
 
 CHOICES_MAX: Final = 50
 """Metrics in the menu that ranks the list."""

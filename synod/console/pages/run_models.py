@@ -7,9 +7,9 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-from replica.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
-from replica.metadata.scores.version_metrics import (
+from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+from synod.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
+from synod.metadata.scores.version_metrics import (
     describe_doubt,
     ordered_metric,
     sort_versions,

@@ -8,12 +8,12 @@ import msgspec
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
-from replica.console.pages.query_params import choice_param, integer_param
-from replica.console.rendering import PLURALS, build_url
-from replica.console.tables.columns import SELECTED_MAX
-from replica.metadata import AsyncMetadata, FilterError, Page
-from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, REGISTERED_MODEL_TYPE, Kind
-from replica.metadata.query.filters import add_conditions, is_plain_text, name_search
+from synod.console.pages.query_params import choice_param, integer_param
+from synod.console.rendering import PLURALS, build_url
+from synod.console.tables.columns import SELECTED_MAX
+from synod.metadata import AsyncMetadata, FilterError, Page
+from synod.metadata.model import ACTIVE_FILTER, DELETED_FILTER, REGISTERED_MODEL_TYPE, Kind
+from synod.metadata.query.filters import add_conditions, is_plain_text, name_search
 
 ROWS: Final = 100
 ROWS_MAX: Final = 1000

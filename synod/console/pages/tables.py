@@ -10,12 +10,13 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.editing.saved_views import list_views
-from replica.console.pages.grouping import Grouping, find_groups, mixed_hyperparameters
-from replica.console.pages.metric_search import has_curve
-from replica.console.pages.table_query import ALL_BUT_SEED, NEWEST, TableQuery
-from replica.console.rendering import render_page
-from replica.console.tables.columns import (
+from replica.text.output import natural_key
+from synod.console.editing.saved_views import list_views
+from synod.console.pages.grouping import Grouping, find_groups, mixed_hyperparameters
+from synod.console.pages.metric_search import has_curve
+from synod.console.pages.table_query import ALL_BUT_SEED, NEWEST, TableQuery
+from synod.console.rendering import render_page
+from synod.console.tables.columns import (
     SELECTED_MAX,
     Column,
     available_columns,
@@ -24,17 +25,16 @@ from replica.console.tables.columns import (
     field_of,
     offered_columns,
 )
-from replica.console.tables.groups import RunGroup, is_finite_number, mean_and_deviation
-from replica.console.tables.hyperparameters import is_hyperparameter
-from replica.console.tables.labels import label_runs
-from replica.console.tables.nesting import NestedRow, nest_runs
-from replica.console.tables.related import for_display, read_columns, read_experiments
-from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
-from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
-from replica.metadata.objects.params import PREVIEW_PARAMS, read_params
-from replica.metadata.query.plan import RelatedData
-from replica.metadata.query.syntax import Field
-from replica.text.output import natural_key
+from synod.console.tables.groups import RunGroup, is_finite_number, mean_and_deviation
+from synod.console.tables.hyperparameters import is_hyperparameter
+from synod.console.tables.labels import label_runs
+from synod.console.tables.nesting import NestedRow, nest_runs
+from synod.console.tables.related import for_display, read_columns, read_experiments
+from synod.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
+from synod.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
+from synod.metadata.objects.params import PREVIEW_PARAMS, read_params
+from synod.metadata.query.plan import RelatedData
+from synod.metadata.query.syntax import Field
 
 GROUPED_MAX: Final = 1000
 """Runs that are grouped: the first in the table's order."""

@@ -6,7 +6,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.teams import teams_of
-from replica.console.rendering import render_page
+from synod.console.rendering import render_page
 
 
 async def choose(request: Request) -> Response:

@@ -7,8 +7,8 @@ import asyncio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.rendering import render_page
-from replica.metadata import AsyncMetadata
+from synod.console.rendering import render_page
+from synod.metadata import AsyncMetadata
 
 
 async def assets(request: Request) -> Response:

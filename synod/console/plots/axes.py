@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.console.rendering import format_value
-from replica.console.tables.columns import (
+from synod.console.rendering import format_value
+from synod.console.tables.columns import (
     PROVENANCE_FIELDS,
     UNLISTED_FIELDS,
     Column,
@@ -16,11 +16,11 @@ from replica.console.tables.columns import (
     cells,
     quote_metric,
 )
-from replica.console.tables.groups import is_finite_number, value_key
-from replica.console.tables.hyperparameters import is_output_name
-from replica.metadata.metrics.ranking import rank_metrics
-from replica.metadata.model import AnyObject
-from replica.metadata.query.plan import RelatedData
+from synod.console.tables.groups import is_finite_number, value_key
+from synod.console.tables.hyperparameters import is_output_name
+from synod.metadata.metrics.ranking import rank_metrics
+from synod.metadata.model import AnyObject
+from synod.metadata.query.plan import RelatedData
 
 SHOWN_PARAMS_MAX: Final = 6
 SHOWN_METRICS_MAX: Final = 3

@@ -3,7 +3,7 @@
 A curve may have millions of points. `downsample` splits it into buckets of equal size and keeps the first, last,
 minimum and maximum of each (the M4 method), so no peak disappears. Smoothing uses all points, before downsampling.
 
-A long curve is read already in buckets (`replica.metadata.metrics.envelopes`), and smoothing uses their means. A curve
+A long curve is read already in buckets (`synod.metadata.metrics.envelopes`), and smoothing uses their means. A curve
 that has no outline is cached, and reread from the first step that has changed. What has changed is read with the
 visitor's permissions before anything is served from the cache.
 """
@@ -23,9 +23,9 @@ from typing import Final
 import msgspec
 from cachetools import LRUCache
 
-from replica.metadata import AsyncMetadata, Point
-from replica.metadata.metrics.envelopes import Bucket
-from replica.metadata.metrics.series import Outline
+from synod.metadata import AsyncMetadata, Point
+from synod.metadata.metrics.envelopes import Bucket
+from synod.metadata.metrics.series import Outline
 
 DRAWN_MAX: Final = 2000
 """The most points of one curve that are sent to a page."""

@@ -12,7 +12,7 @@ import hashlib
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from replica.console.rendering import HERE
+from synod.console.rendering import HERE
 
 
 async def figure_frame(_request: Request) -> Response:

@@ -12,19 +12,19 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.console.plots.curves import Curve, draw_curve
-from replica.console.plots.x_metric import values_at
-from replica.metadata import Point
-from replica.metadata.attempts.history import RunHistory, attribute
-from replica.metadata.attempts.selections import PointSelection, select_attempt, select_shared
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.metrics.archive import Entry, EntryPool
-from replica.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column
-from replica.metadata.metrics.envelopes import BUCKET_POINTS_MIN, Bucket, to_buckets
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.series import STEP_MAX
 from replica.text.output import printable
+from synod.console.plots.curves import Curve, draw_curve
+from synod.console.plots.x_metric import values_at
+from synod.metadata import Point
+from synod.metadata.attempts.history import RunHistory, attribute
+from synod.metadata.attempts.selections import PointSelection, select_attempt, select_shared
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched
+from synod.metadata.metrics.archive import Entry, EntryPool
+from synod.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column
+from synod.metadata.metrics.envelopes import BUCKET_POINTS_MIN, Bucket, to_buckets
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.metrics.series import STEP_MAX
 
 EXACT_POINTS_MAX: Final = 20_000
 """A longer curve is drawn from buckets until it is zoomed."""

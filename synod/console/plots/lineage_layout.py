@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata import Lineage
-from replica.metadata.model import AnyObject
+from synod.metadata import Lineage
+from synod.metadata.model import AnyObject
 
 WIDTH: Final = 190
 HEIGHT: Final = 46

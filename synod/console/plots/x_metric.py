@@ -6,7 +6,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from replica.console.plots.curves import Curve
+from synod.console.plots.curves import Curve
 
 
 def values_at(curve: Curve, steps: Sequence[int]) -> list[float | None]:

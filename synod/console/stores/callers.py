@@ -16,15 +16,15 @@ from replica.access.teams import team_prefix
 from replica.client import AsyncStore
 from replica.client.errors import Unauthenticated
 from replica.client.teams import teams_of
-from replica.console.artifacts.pinned import locate_copy
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.auth.password_attempts import PasswordAttempts
-from replica.console.auth.rights import Caller
-from replica.console.settings import Settings
-from replica.console.stores.indexes import IndexPool
-from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.metrics.merger import UpkeepCounts
-from replica.metadata.query.index_cache import IndexCache
+from synod.console.artifacts.pinned import locate_copy
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.auth.password_attempts import PasswordAttempts
+from synod.console.auth.rights import Caller
+from synod.console.settings import Settings
+from synod.console.stores.indexes import IndexPool
+from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata.metrics.merger import UpkeepCounts
+from synod.metadata.query.index_cache import IndexCache
 
 Connect: TypeAlias = Callable[..., AsyncStore]
 """As `replica.client.connect_async`."""

@@ -9,9 +9,9 @@ from weakref import WeakValueDictionary
 
 from replica import __version__
 from replica.client.port import scheme_of
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.feed import Statistics
 from replica.system.platforms import home
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.feed import Statistics
 
 MEMORY_BYTES: Final = 64 << 20
 """The page caches of all indexes together."""

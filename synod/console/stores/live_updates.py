@@ -18,12 +18,12 @@ from starlette.responses import JSONResponse, Response
 
 from replica.client import AsyncWatch
 from replica.client.errors import SynodError
-from replica.console.auth.rights import Caller
-from replica.console.monitoring.readiness import Readiness
-from replica.console.pages.query_params import integer_param
-from replica.console.web.streaming import ClosingResponse
 from replica.kv.operations import prefix_end
-from replica.metadata import AsyncMetadata
+from synod.console.auth.rights import Caller
+from synod.console.monitoring.readiness import Readiness
+from synod.console.pages.query_params import integer_param
+from synod.console.web.streaming import ClosingResponse
+from synod.metadata import AsyncMetadata
 
 COALESCE_S: Final = 1.0
 """Changes within this interval produce one event."""

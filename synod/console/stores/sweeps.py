@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from replica.console.auth.rights import Caller
-from replica.console.stores.callers import CallerPool
 from replica.kv.auth.records import Level
 from replica.kv.operations import prefix_end
-from replica.metadata.metrics import sweeper
+from synod.console.auth.rights import Caller
+from synod.console.stores.callers import CallerPool
+from synod.metadata.metrics import sweeper
 
 
 async def keep_sweeping(callers: CallerPool) -> None:

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.console.tables.hyperparameters import is_output_name
-from replica.metadata import FilterError
-from replica.metadata.lifecycle.records import KEY_TAG
-from replica.metadata.metrics.ranking import rank_metrics, relevance_of
-from replica.metadata.model import (
+from synod.console.tables.hyperparameters import is_output_name
+from synod.metadata import FilterError
+from synod.metadata.lifecycle.records import KEY_TAG
+from synod.metadata.metrics.ranking import rank_metrics, relevance_of
+from synod.metadata.model import (
     AUTHOR_PROPERTY,
     DELETION_CAUSE_PROPERTY,
     DESCRIPTION_TAG,
@@ -30,10 +30,10 @@ from replica.metadata.model import (
     end_time_of,
     now_ms,
 )
-from replica.metadata.objects.tags import NOTE
-from replica.metadata.query.filters import NAMESPACES
-from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
-from replica.metadata.query.syntax import Field
+from synod.metadata.objects.tags import NOTE
+from synod.metadata.query.filters import NAMESPACES
+from synod.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
+from synod.metadata.query.syntax import Field
 
 SELECTED_MAX: Final = 30
 

@@ -11,13 +11,13 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content import ContentError, Data, File
-from replica.datasets.content.manifest import PATH
-from replica.datasets.content.reading.block_fetcher import BlockFetcher
-from replica.datasets.content.reading.file_reader import FileReader
-from replica.datasets.content.tables.frames import periods_as_text
-from replica.datasets.content.tables.table import Table
-from replica.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
+from synod.datasets.content import ContentError, Data, File
+from synod.datasets.content.manifest import PATH
+from synod.datasets.content.reading.block_fetcher import BlockFetcher
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content.tables.frames import periods_as_text
+from synod.datasets.content.tables.table import Table
+from synod.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
 
 SAMPLES: Final = 24
 COLUMNS_MAX: Final = 60

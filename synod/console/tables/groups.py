@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.console.plots.curves import moving_average
-from replica.console.rendering import format_short, format_value
-from replica.metadata.model import COMPLETE, AnyObject, Execution
 from replica.text.output import natural_key, printable
+from synod.console.plots.curves import moving_average
+from synod.console.rendering import format_short, format_value
+from synod.metadata.model import COMPLETE, AnyObject, Execution
 
 MEAN_POINTS_MAX: Final = 1000
 """Longer curves are averaged over buckets of steps."""

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from replica.console.rendering import format_value, name_of
-from replica.console.tables.related import for_display
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import SERIAL_BITS, AnyObject
-from replica.metadata.objects.params import preview_params
-from replica.metadata.query.plan import RelatedData
 from replica.text.output import printable
+from synod.console.rendering import format_value, name_of
+from synod.console.tables.related import for_display
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import SERIAL_BITS, AnyObject
+from synod.metadata.objects.params import preview_params
+from synod.metadata.query.plan import RelatedData
 
 PARAMS_MAX: Final = 3
 PART_CHARACTERS_MAX: Final = 24

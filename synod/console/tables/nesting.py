@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import AnyObject
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import AnyObject
+from synod.metadata.storage.keys import EdgeCode
 
 
 class NestedRow(NamedTuple):

@@ -8,17 +8,17 @@ from typing import Any
 
 import msgspec
 
-from replica.console.tables.columns import SpelledNumber
-from replica.metadata import AsyncMetadata, Context
-from replica.metadata.errors import StaleRevision
-from replica.metadata.metrics.summaries import summarize
-from replica.metadata.model import EXPERIMENT, AnyObject, MetricSummary
-from replica.metadata.objects.params import read_params
-from replica.metadata.objects.spellings import TextColumns, logged_text
-from replica.metadata.query.indexed_related import IndexedRelatedReader
-from replica.metadata.query.plan import RelatedData
-from replica.metadata.query.syntax import Field
-from replica.metadata.storage.keys import EdgeCode
+from synod.console.tables.columns import SpelledNumber
+from synod.metadata import AsyncMetadata, Context
+from synod.metadata.errors import StaleRevision
+from synod.metadata.metrics.summaries import summarize
+from synod.metadata.model import EXPERIMENT, AnyObject, MetricSummary
+from synod.metadata.objects.params import read_params
+from synod.metadata.objects.spellings import TextColumns, logged_text
+from synod.metadata.query.indexed_related import IndexedRelatedReader
+from synod.metadata.query.plan import RelatedData
+from synod.metadata.query.syntax import Field
+from synod.metadata.storage.keys import EdgeCode
 
 
 async def read_summaries(

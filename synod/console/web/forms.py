@@ -9,8 +9,8 @@ from starlette.datastructures import ImmutableMultiDict
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
-from replica.console.web.middleware import unverified_origin
-from replica.console.web.teams import base_of
+from synod.console.web.middleware import unverified_origin
+from synod.console.web.teams import base_of
 
 FORM_BYTES_MAX: Final = 64 << 10
 FIELDS_MAX: Final = 1100

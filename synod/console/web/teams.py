@@ -10,8 +10,8 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from replica.access.teams import is_team_name, team_of_prefix
-from replica.console.settings import Settings
-from replica.console.web.middleware import without_prefix
+from synod.console.settings import Settings
+from synod.console.web.middleware import without_prefix
 
 TEAMS_PATH: Final = "/t"
 NATIVE_API: Final = "/api/synod/"

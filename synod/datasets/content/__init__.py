@@ -1,6 +1,6 @@
 """Publishing, reading and caching the data of versioned artifacts.
 
-    data = md.open("hospital@1.0.0")          # md is a replica.metadata.Metadata
+    data = md.open("hospital@1.0.0")          # md is a synod.metadata.Metadata
     frame = data.to_pandas(["age", "ward"], filters=[("age", ">", 60)])
     draft = md.draft("dataset", "hospital", data=frame)
 
@@ -14,9 +14,9 @@ remote locations need fsspec, unless a console serves them (`storage.console_fil
 needs neither.
 """
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.data import Data
-from replica.datasets.content.errors import (
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.data import Data
+from synod.datasets.content.errors import (
     AccessDenied,
     Changed,
     ContentError,
@@ -31,10 +31,10 @@ from replica.datasets.content.errors import (
     WriteFailed,
     WrongKey,
 )
-from replica.datasets.content.manifest import File
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.samples import Files, Rows, Shard
-from replica.datasets.content.transfer import Upload, download, upload
+from synod.datasets.content.manifest import File
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.samples import Files, Rows, Shard
+from synod.datasets.content.transfer import Upload, download, upload
 
 __all__ = ["Data", "Cache", "File", "ReadOptions", "Rows", "Files", "Shard", "Upload", "upload", "download"]
 __all__ += [

@@ -24,10 +24,10 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from pathlib import Path
 from typing import Any, Final
 
-from replica.datasets.content.errors import ContentError
-from replica.datasets.lru_directory import LruDirectory
 from replica.files.atomic_files import write_atomically
 from replica.files.file_locks import best_effort_lock
+from synod.datasets.content.errors import ContentError
+from synod.datasets.lru_directory import LruDirectory
 
 CACHE_VARIABLE: Final = "SYNOD_DATA_CACHE"
 

@@ -13,28 +13,28 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, SupportsIndex, 
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
-from replica.datasets.content.layouts.class_directories import ClassLabels
-from replica.datasets.content.layouts.discovery import describe, is_auxiliary
-from replica.datasets.content.layouts.labelled_files import LabelledFiles
-from replica.datasets.content.layouts.media_layouts import LIST_ADVICE
-from replica.datasets.content.layouts.sample_discovery import is_media
-from replica.datasets.content.layouts.splits import splits_by_name
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, File, Manifest
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.reading.fileset import FileSet
-from replica.datasets.content.reading.prefetcher import Prefetcher
-from replica.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
-from replica.datasets.content.storage.listing import abbreviate
-from replica.datasets.interfaces import ANNOTATION, SPLIT
 from replica.extras import extra
 from replica.text.asset_names import part_name
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
+from synod.datasets.content.layouts.class_directories import ClassLabels
+from synod.datasets.content.layouts.discovery import describe, is_auxiliary
+from synod.datasets.content.layouts.labelled_files import LabelledFiles
+from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
+from synod.datasets.content.layouts.sample_discovery import is_media
+from synod.datasets.content.layouts.splits import splits_by_name
+from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, File, Manifest
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.reading.prefetcher import Prefetcher
+from synod.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
+from synod.datasets.content.storage.listing import abbreviate
+from synod.datasets.interfaces import ANNOTATION, SPLIT
 
 if TYPE_CHECKING:
-    from replica.datasets.content.tables.joins import JoinedTable
-    from replica.datasets.content.tables.table import Table
-    from replica.datasets.interfaces import Artifact
+    from synod.datasets.content.tables.joins import JoinedTable
+    from synod.datasets.content.tables.table import Table
+    from synod.datasets.interfaces import Artifact
 
 BATCH_ROWS: Final = 65_536
 ROWS_ALL: Final = 1 << 62
@@ -195,7 +195,7 @@ class Data:
         if not any(part.artifact.type == SPLIT and part.artifact.uri for part in self.parts.values()):
             return {}
         joins = self._row_joins if self.is_table else self._file_joins
-        from replica.datasets.content.tables.packages import named_splits
+        from synod.datasets.content.tables.packages import named_splits
 
         return named_splits(joins)
 
@@ -280,7 +280,7 @@ class Data:
             problem = f"{self.name} is not a table: read its files one by one (files, open, by_file)"
             raise NotATable("; ".join([problem, *self._table_manifest.warnings]))
         with extra("data"):
-            from replica.datasets.content.tables.table import Table
+            from synod.datasets.content.tables.table import Table
 
         prefetcher = Prefetcher(self._fileset)
         return Table(self._table_manifest, prefetcher.open, prefetcher.expect)
@@ -303,7 +303,7 @@ class Data:
     def _row_joins(self) -> list[JoinedTable]:
         """The package's annotations and splits, keyed for its rows."""
         table = self._base._table
-        from replica.datasets.content.tables.packages import join_to_rows
+        from synod.datasets.content.tables.packages import join_to_rows
 
         return join_to_rows(self.parts, table, self._base.manifest.key)
 
@@ -313,13 +313,13 @@ class Data:
         if not any(part.artifact.uri or part.artifact.type == SPLIT for part in self._joined_parts):
             return []
         samples = self._base.by_file().describe()
-        from replica.datasets.content.tables.packages import join_to_files
+        from synod.datasets.content.tables.packages import join_to_files
 
         return join_to_files(self.parts, samples)
 
     def _describe_unassigned(self, outdated: Collection[str]) -> list[str]:
         """Describe the samples that a package's splits omit; see `describe_unassigned`."""
-        from replica.datasets.content.tables.packages import describe_unassigned
+        from synod.datasets.content.tables.packages import describe_unassigned
 
         if self.is_table:
             return describe_unassigned(self._row_joins, self._base._table.batches, outdated)
@@ -336,7 +336,7 @@ class Data:
     def _selecting(self, joins: list[JoinedTable]) -> list[JoinedTable]:
         if self._package_split is None:
             return joins
-        from replica.datasets.content.tables.packages import select_split
+        from synod.datasets.content.tables.packages import select_split
 
         return select_split(joins, self._package_split)
 
@@ -407,9 +407,9 @@ class Data:
 
     def _scan(self, table: Table, columns: Iterable[str] | None, filters: Any, rows: int) -> Iterator[Any]:
         """Implement `batches` on the data set's table, however that opens its files."""
-        from replica.datasets.content.tables.filters import filter_batch, parse_filters
-        from replica.datasets.content.tables.packages import check_row_matches, require_named
-        from replica.datasets.content.tables.table import all_of
+        from synod.datasets.content.tables.filters import filter_batch, parse_filters
+        from synod.datasets.content.tables.packages import check_row_matches, require_named
+        from synod.datasets.content.tables.table import all_of
 
         wanted = self._select_schema(columns).names
         own = table.schema.names
@@ -455,7 +455,7 @@ class Data:
         nullable types, call ``to_arrow().to_pandas(types_mapper=pandas.ArrowDtype)``.
         """
         table = self.to_arrow(columns, filters)
-        from replica.datasets.content.tables.frames import to_pandas
+        from synod.datasets.content.tables.frames import to_pandas
 
         return to_pandas(table)
 
@@ -494,7 +494,7 @@ class Data:
                 if self._split is None and len(splits := self._base._split_files) > 1:
                     files.mixed_splits = tuple(splits)
             return files
-        from replica.datasets.content.tables.packages import apply
+        from synod.datasets.content.tables.packages import apply
 
         files = self._unjoined_files(None)
         return JoinedFiles(files, *apply(self._selecting(self._file_joins), files.describe()), transform)
@@ -585,7 +585,7 @@ class Data:
     def _materialize(self, columns: list[str], filters: Any) -> Path:
         import pyarrow as pa
 
-        from replica.datasets.content.tables.filters import parse_filters
+        from synod.datasets.content.tables.filters import parse_filters
 
         schema = self._select_schema(columns)
 

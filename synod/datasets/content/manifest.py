@@ -19,8 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content.errors import ContentError, TooManyParts
-from replica.datasets.content.options import ReadOptions
+from synod.datasets.content.errors import ContentError, TooManyParts
+from synod.datasets.content.options import ReadOptions
 
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""

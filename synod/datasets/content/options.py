@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from replica.datasets.content.errors import ContentError
+from synod.datasets.content.errors import ContentError
 
 Warn = Callable[[str], None]
 """Receives the description of a guess."""

@@ -22,11 +22,11 @@ from multiprocessing.context import get_spawning_popen
 from pathlib import Path
 from typing import Any, Final, Literal, SupportsIndex
 
-from replica.datasets.content.layouts.class_directories import ClassLabels
-from replica.datasets.content.manifest import PATH, File
-from replica.datasets.content.reading.fileset import FileSet
-from replica.datasets.content.reading.prefetcher import Prefetcher
 from replica.extras import extra
+from synod.datasets.content.layouts.class_directories import ClassLabels
+from synod.datasets.content.manifest import PATH, File
+from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.reading.prefetcher import Prefetcher
 
 Transform = Callable[[dict[str, Any]], Any]
 

@@ -18,23 +18,23 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
-from replica.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file
-from replica.datasets.content.publishing.file_store import (
+from replica.text.asset_names import without_model_version
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
+from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file
+from synod.datasets.content.publishing.file_store import (
     store_file,
     store_files,
     store_manifest,
     unique_name,
 )
-from replica.datasets.content.reading.download_target import CacheTarget, UserTarget
-from replica.datasets.content.reading.downloader import Downloader
-from replica.datasets.content.reading.fileset import FileSet
-from replica.datasets.content.storage.listing import check_name, list_files
-from replica.datasets.content.storage.remote import stat
-from replica.datasets.content.storage.sources import Source, file_name, is_web
-from replica.text.asset_names import without_model_version
+from synod.datasets.content.reading.download_target import CacheTarget, UserTarget
+from synod.datasets.content.reading.downloader import Downloader
+from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.storage.listing import check_name, list_files
+from synod.datasets.content.storage.remote import stat
+from synod.datasets.content.storage.sources import Source, file_name, is_web
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,14 +17,14 @@ Detection", SIGMOD 2019): learned transformations, an augmentation policy, and w
 from replica.extras import extra
 
 with extra("detection"):
-    from replica.datasets.detection.dependencies import Dependency
-    from replica.datasets.detection.detector import Detector, detect
-    from replica.datasets.detection.findings import Finding, Findings
-    from replica.datasets.detection.labels import Labels
-    from replica.datasets.detection.lineage import annotate, wrong_rows
-    from replica.datasets.detection.readers import read_findings, read_labels, read_table
-    from replica.datasets.detection.table import Table, TableError
-    from replica.datasets.detection.violations import Violation
+    from synod.datasets.detection.dependencies import Dependency
+    from synod.datasets.detection.detector import Detector, detect
+    from synod.datasets.detection.findings import Finding, Findings
+    from synod.datasets.detection.labels import Labels
+    from synod.datasets.detection.lineage import annotate, wrong_rows
+    from synod.datasets.detection.readers import read_findings, read_labels, read_table
+    from synod.datasets.detection.table import Table, TableError
+    from synod.datasets.detection.violations import Violation
 
 __all__ = ["detect", "Detector", "Findings", "Finding", "Dependency", "Violation", "Labels", "Table", "TableError"]
 __all__ += ["read_table", "read_labels", "read_findings", "annotate", "wrong_rows"]

@@ -15,9 +15,9 @@ from typing import Final
 
 from rapidfuzz.distance import Levenshtein
 
-from replica.datasets.detection.table import Table
-from replica.datasets.detection.values import CHARACTERS_MAX
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.table import Table
+from synod.datasets.detection.values import CHARACTERS_MAX
+from synod.datasets.missing_values import is_missing
 
 SIMILARITY_MIN: Final = 0.4
 """A less similar pair counts as a swapped value, not a corrupted one."""

@@ -14,13 +14,13 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.constraints import Constraint, Operand
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.notation import Notation, NumberStyle, parse_time
-from replica.datasets.detection.table import Table
-from replica.datasets.detection.values import shape
-from replica.datasets.missing_values import MISSING, is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.constraints import Constraint, Operand
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.notation import Notation, NumberStyle, parse_time
+from synod.datasets.detection.table import Table
+from synod.datasets.detection.values import shape
+from synod.datasets.missing_values import MISSING, is_missing
 
 FRACTIONAL_SHARE_MIN: Final = 0.25
 """A column with fewer fractional numbers holds integers."""

@@ -15,8 +15,8 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.datasets.detection.notation import Notation, NumberStyle
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.notation import Notation, NumberStyle
+from synod.datasets.missing_values import is_missing
 
 FRACTIONAL: Final = (float, np.floating, Decimal)
 

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from replica.datasets.detection.dependencies import Dependency
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.table import Bits, Table
+from synod.datasets.detection.dependencies import Dependency
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.table import Bits, Table
 
 _Row = Mapping[int, str]
 """Values by the position of their column."""

@@ -18,10 +18,10 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.notation import Notation, find_unordered, number_of_key, parse_time
-from replica.datasets.detection.table import Bits, Floats, Table, TableError, position
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.notation import Notation, find_unordered, number_of_key, parse_time
+from synod.datasets.detection.table import Bits, Floats, Table, TableError, position
+from synod.datasets.missing_values import is_missing
 
 Objects = NDArray[np.object_]
 

@@ -15,8 +15,8 @@ import numpy as np
 from rapidfuzz import process
 from rapidfuzz.distance import Indel
 
-from replica.datasets.detection.table import Bits, Floats, Ints, Table
-from replica.datasets.detection.values import CHARACTERS_MAX
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.values import CHARACTERS_MAX
 
 WEIGHT_MIN: Final = 0.03
 """Predictor columns with a lower weight are ignored."""

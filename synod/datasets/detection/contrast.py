@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.regression import fit
-from replica.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.regression import fit
+from synod.datasets.detection.table import Floats, Ints, Table
 
 ROWS_MIN: Final = 40
 """With fewer rows of both values, the other columns are not used."""

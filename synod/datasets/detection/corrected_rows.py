@@ -15,11 +15,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import FRACTIONAL, Column, text
-from replica.datasets.detection.notation import KEY_DIGITS, NumberStyle, normalize_text, parse_time, value_key
-from replica.datasets.detection.row_index import RowIndex
-from replica.datasets.detection.table import Table, TableError, position
-from replica.datasets.missing_values import MISSING
+from synod.datasets.detection.cells import FRACTIONAL, Column, text
+from synod.datasets.detection.notation import KEY_DIGITS, NumberStyle, normalize_text, parse_time, value_key
+from synod.datasets.detection.row_index import RowIndex
+from synod.datasets.detection.table import Table, TableError, position
+from synod.datasets.missing_values import MISSING
 
 PARSER_TOLERANCE: Final = 1e-14
 """Parsers differ in the last digits of a float."""

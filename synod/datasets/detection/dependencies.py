@@ -16,10 +16,10 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.constraints import Constraint
-from replica.datasets.detection.table import Ints, Table
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.constraints import Constraint
+from synod.datasets.detection.table import Ints, Table
+from synod.datasets.missing_values import is_missing
 
 SAMPLE_ROWS: Final = 6000
 """Sample size for testing a candidate key. Whole groups are sampled."""

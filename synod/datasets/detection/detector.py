@@ -10,21 +10,21 @@ from typing import Any
 import numpy as np
 from threadpoolctl import threadpool_limits
 
-from replica.datasets.detection.canonical import CanonicalTable
-from replica.datasets.detection.consistency import RowCheck, withdraw_conflicts
-from replica.datasets.detection.constraints import parse, warn_of_guesses
-from replica.datasets.detection.dependencies import Dependency, discover, present_codes
-from replica.datasets.detection.findings import Findings
-from replica.datasets.detection.isolation import isolated_errors
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.model import FOLDS, Model, Settings, folds
-from replica.datasets.detection.outliers import flag_outliers
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.profile import Profile
-from replica.datasets.detection.progress import Progress, silent
-from replica.datasets.detection.propagation import propagate
-from replica.datasets.detection.signals import Signals
-from replica.datasets.detection.stacking import (
+from synod.datasets.detection.canonical import CanonicalTable
+from synod.datasets.detection.consistency import RowCheck, withdraw_conflicts
+from synod.datasets.detection.constraints import parse, warn_of_guesses
+from synod.datasets.detection.dependencies import Dependency, discover, present_codes
+from synod.datasets.detection.findings import Findings
+from synod.datasets.detection.isolation import isolated_errors
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.model import FOLDS, Model, Settings, folds
+from synod.datasets.detection.outliers import flag_outliers
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.profile import Profile
+from synod.datasets.detection.progress import Progress, silent
+from synod.datasets.detection.propagation import propagate
+from synod.datasets.detection.signals import Signals
+from synod.datasets.detection.stacking import (
     KINDS,
     UNPREDICTABLE_WEIGHT_MIN,
     WEIGHT_MIN,
@@ -34,10 +34,10 @@ from replica.datasets.detection.stacking import (
     misplacement_factors,
     without_context,
 )
-from replica.datasets.detection.substitutions import Substitutions
-from replica.datasets.detection.table import Floats, Table
-from replica.datasets.detection.violations import enforce, find_violations
-from replica.datasets.detection.voting import GroupVote
+from synod.datasets.detection.substitutions import Substitutions
+from synod.datasets.detection.table import Floats, Table
+from synod.datasets.detection.violations import enforce, find_violations
+from synod.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
 """The score at or above which a cell counts as an error."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
-from replica.datasets.detection.table import Table
+from synod.datasets.detection.table import Table
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
 

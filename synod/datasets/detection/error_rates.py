@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 from scipy.special import betainc, betaln
 
-from replica.datasets.detection.table import Floats
+from synod.datasets.detection.table import Floats
 
 MEANS: Final = np.geomspace(0.002, 0.5, 24)
 CLEAN: Final = 0.01

@@ -13,9 +13,9 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.detector import Detector
-from replica.datasets.detection.labels import SAMPLE_ROWS, Labels, find_reordering
-from replica.datasets.detection.table import Bits, Ints, Table, TableError
+from synod.datasets.detection.detector import Detector
+from synod.datasets.detection.labels import SAMPLE_ROWS, Labels, find_reordering
+from synod.datasets.detection.table import Bits, Ints, Table, TableError
 
 ROWS_PER_ROUND: Final = 5
 """Rows labelled in each round of active learning."""

@@ -10,11 +10,11 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.datasets.detection.dependencies import Dependency, groups_of, present_codes
-from replica.datasets.detection.table import Floats, Ints, Table, position
-from replica.datasets.detection.values import form
-from replica.datasets.detection.violations import Violation
 from replica.extras import extra
+from synod.datasets.detection.dependencies import Dependency, groups_of, present_codes
+from synod.datasets.detection.table import Floats, Ints, Table, position
+from synod.datasets.detection.values import form
+from synod.datasets.detection.violations import Violation
 
 CANDIDATES: Final = 30
 """Uncertain cells considered for each question."""

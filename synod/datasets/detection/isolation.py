@@ -14,13 +14,13 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.dependencies import GROUP_MIN
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.repairs import abbreviates, fields_of
-from replica.datasets.detection.table import Bits, Floats, Table
-from replica.datasets.detection.values import are_similar, form, shape
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.dependencies import GROUP_MIN
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.repairs import abbreviates, fields_of
+from synod.datasets.detection.table import Bits, Floats, Table
+from synod.datasets.detection.values import are_similar, form, shape
+from synod.datasets.missing_values import is_missing
 
 SAMPLE_MIN: Final = 3
 """With this many cells labelled right, labels count as a sample, and not as a list of errors."""

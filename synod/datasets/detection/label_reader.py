@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
-from replica.datasets.detection.findings import Finding
-from replica.datasets.detection.labels import (
+from synod.datasets.detection.findings import Finding
+from synod.datasets.detection.labels import (
     Labels,
     column_name,
     locate_cell,
@@ -24,10 +24,10 @@ from replica.datasets.detection.labels import (
     spellings,
     unescaped,
 )
-from replica.datasets.detection.omissions import Omissions
-from replica.datasets.detection.origin import Origin, RowLocator
-from replica.datasets.detection.row_index import Agreement, RowIndex
-from replica.datasets.detection.spreadsheets import (
+from synod.datasets.detection.omissions import Omissions
+from synod.datasets.detection.origin import Origin, RowLocator
+from synod.datasets.detection.row_index import Agreement, RowIndex
+from synod.datasets.detection.spreadsheets import (
     PANDAS_NULLS,
     REWRITTEN,
     ColumnFormats,
@@ -38,9 +38,9 @@ from replica.datasets.detection.spreadsheets import (
     is_rewrite,
     restore_date,
 )
-from replica.datasets.detection.table import Table, TableError, position
-from replica.datasets.detection.values import are_similar
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.table import Table, TableError, position
+from synod.datasets.detection.values import are_similar
+from synod.datasets.missing_values import is_missing
 
 GONE: Final = "corrections whose row is gone, or cannot be told from another, are not applied: {}"
 CHANGED: Final = "corrections of cells that have changed since the check are not applied: {}"

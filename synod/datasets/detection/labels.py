@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.detection.corrected_rows import match_frame, spell_cell
-from replica.datasets.detection.spreadsheets import is_date, may_be_rewritten, may_be_same, restore_date
-from replica.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 from replica.text.spreadsheets import escape_formulas
+from synod.datasets.detection.corrected_rows import match_frame, spell_cell
+from synod.datasets.detection.spreadsheets import is_date, may_be_rewritten, may_be_same, restore_date
+from synod.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 
 YES: Final = frozenset({"yes", "y", "true", "1", "1.0", "x", "wrong"})
 NO: Final = frozenset({"no", "n", "false", "0", "0.0", "right"})

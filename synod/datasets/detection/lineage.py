@@ -11,16 +11,16 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from replica.datasets.content import ContentError, Data
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.storage.sources import local_path
-from replica.datasets.detection.findings import Finding, Findings
-from replica.datasets.detection.matching import Match, match_rows
-from replica.datasets.detection.table import Ints, TableError
-from replica.datasets.reports import publish_report, shorten
+from synod.datasets.content import ContentError, Data
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.storage.sources import local_path
+from synod.datasets.detection.findings import Finding, Findings
+from synod.datasets.detection.matching import Match, match_rows
+from synod.datasets.detection.table import Ints, TableError
+from synod.datasets.reports import publish_report, shorten
 
 if TYPE_CHECKING:
-    from replica.datasets.interfaces import Artifact, Metadata
+    from synod.datasets.interfaces import Artifact, Metadata
 
 MADE_BY: Final = "synod data check"
 

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from rapidfuzz.distance import OSA
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.table import Bits
-from replica.datasets.detection.values import CHARACTERS_MAX
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.table import Bits
+from synod.datasets.detection.values import CHARACTERS_MAX
+from synod.datasets.missing_values import is_missing
 
 LENGTH_MIN: Final = 3
 """Almost any shorter text is one edit away from another."""

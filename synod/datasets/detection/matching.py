@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from replica.datasets.content import Data
-from replica.datasets.detection.findings import Findings
-from replica.datasets.detection.notation import value_key
-from replica.datasets.detection.readers import read_table
-from replica.datasets.detection.table import Ints, Table, TableError
+from synod.datasets.content import Data
+from synod.datasets.detection.findings import Findings
+from synod.datasets.detection.notation import value_key
+from synod.datasets.detection.readers import read_table
+from synod.datasets.detection.table import Ints, Table, TableError
 
 
 class Match(NamedTuple):

@@ -17,11 +17,11 @@ from typing import Final
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.regression import fit, probability
-from replica.datasets.detection.table import Floats, Ints, Table
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.regression import fit, probability
+from synod.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.missing_values import is_missing
 
 NAMES: Final = ("misplaced", "misplaced_excess")
 

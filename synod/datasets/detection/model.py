@@ -15,12 +15,12 @@ from typing import Any
 import numpy as np
 from scipy import sparse
 
-from replica.datasets.detection.augmentation import AugmentationPolicy, Example, random_error
-from replica.datasets.detection.error_rates import ErrorRates
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.profile import LETTER, NAMES, VALUE, CellFeatures, Profile
-from replica.datasets.detection.regression import ExpectedRates, calibrate, fit, probability
-from replica.datasets.detection.table import Bits, Floats, Ints, Singles
+from synod.datasets.detection.augmentation import AugmentationPolicy, Example, random_error
+from synod.datasets.detection.error_rates import ErrorRates
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.profile import LETTER, NAMES, VALUE, CellFeatures, Profile
+from synod.datasets.detection.regression import ExpectedRates, calibrate, fit, probability
+from synod.datasets.detection.table import Bits, Floats, Ints, Singles
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

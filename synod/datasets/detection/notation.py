@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final
 
-from replica.datasets.missing_values import MISSING
+from synod.datasets.missing_values import MISSING
 
 _NUMBERS: Final = {
     mark: re.compile(

@@ -11,9 +11,9 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.table import Floats, Ints, Table
 
 DISTINCT_MIN: Final = 0.1
 """A column with a lower ratio of distinct values to rows holds codes, not measurements."""

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.detection.row_index import RowIndex
-from replica.datasets.detection.table import Table, TableError
+from synod.datasets.detection.row_index import RowIndex
+from synod.datasets.detection.table import Table, TableError
 
 SUFFIX: Final = ".origin.json"
 FORMAT: Final = 1

@@ -11,9 +11,9 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.table import Floats, Ints, Table
 
 SCORE: Final = 0.8
 """The least score of an outlier. Some real values are extreme too."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.table import Floats, Ints, Table
 
 
 class Predictions:

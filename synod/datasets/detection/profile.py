@@ -15,11 +15,11 @@ from typing import Any, Final
 import numpy as np
 from scipy import sparse
 
-from replica.datasets.detection import constraints as rules
-from replica.datasets.detection import context, misplacement, numbers, substrings, values
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.progress import Progress, silent
-from replica.datasets.detection.table import Ints, Singles, Table
+from synod.datasets.detection import constraints as rules
+from synod.datasets.detection import context, misplacement, numbers, substrings, values
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.progress import Progress, silent
+from synod.datasets.detection.table import Ints, Singles, Table
 
 LETTER: Final = "letter "
 """Prefix of the tokens for unusual characters, which all columns share."""

@@ -13,15 +13,15 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.dependencies import GROUP_MIN
-from replica.datasets.detection.isolation import ColumnEvidence, Label, is_sample
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.repairs import Repair, Template, abbreviates, examples_needed, fields_of, repairs
-from replica.datasets.detection.table import Bits, Floats, Table
-from replica.datasets.detection.values import CHARACTERS_MAX, are_similar, form, shape
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.dependencies import GROUP_MIN
+from synod.datasets.detection.isolation import ColumnEvidence, Label, is_sample
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.repairs import Repair, Template, abbreviates, examples_needed, fields_of, repairs
+from synod.datasets.detection.table import Bits, Floats, Table
+from synod.datasets.detection.values import CHARACTERS_MAX, are_similar, form, shape
+from synod.datasets.missing_values import is_missing
 
 MODEL_WEIGHT: Final = 0.25
 """The weight of the classifier's probability, where one label of a similar cell has weight 1."""

@@ -1,6 +1,6 @@
 """File readers for the tables and labels of error detection.
 
-Tables are parsed like datasets (`replica.datasets.content`), but cells remain text. Row 1 is the first row below the
+Tables are parsed like datasets (`synod.datasets.content`), but cells remain text. Row 1 is the first row below the
 header; blank lines and a title above the header are not counted.
 """
 
@@ -15,20 +15,20 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from replica.datasets.content.data import Data
-from replica.datasets.content.errors import NotATable, warn_about
-from replica.datasets.content.options import ReadOptions, Warn, is_parsed_type, read_options
-from replica.datasets.content.tables.cells import float_fields, read_cells
-from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
-from replica.datasets.detection.cells import text
-from replica.datasets.detection.findings import Finding
-from replica.datasets.detection.label_reader import LabelReader
-from replica.datasets.detection.labels import NO, YES, Labels
-from replica.datasets.detection.notation import normalize_text
-from replica.datasets.detection.origin import read_origin
-from replica.datasets.detection.table import Table, TableError, declared_decimal, with_version_facts
-from replica.datasets.simple_csv import CsvError, parse_csv
 from replica.files.textfiles import read_text
+from synod.datasets.content.data import Data
+from synod.datasets.content.errors import NotATable, warn_about
+from synod.datasets.content.options import ReadOptions, Warn, is_parsed_type, read_options
+from synod.datasets.content.tables.cells import float_fields, read_cells
+from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
+from synod.datasets.detection.cells import text
+from synod.datasets.detection.findings import Finding
+from synod.datasets.detection.label_reader import LabelReader
+from synod.datasets.detection.labels import NO, YES, Labels
+from synod.datasets.detection.notation import normalize_text
+from synod.datasets.detection.origin import read_origin
+from synod.datasets.detection.table import Table, TableError, declared_decimal, with_version_facts
+from synod.datasets.simple_csv import CsvError, parse_csv
 
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""

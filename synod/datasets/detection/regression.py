@@ -14,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 from scipy.optimize import minimize
 
-from replica.datasets.detection.table import Floats, Ints
+from synod.datasets.detection.table import Floats, Ints
 
 STEPS_MAX: Final = 200
 TOLERANCE: Final = 1e-5

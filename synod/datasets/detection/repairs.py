@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 from rapidfuzz.distance import Levenshtein, Prefix
 
-from replica.datasets.detection.values import CHARACTERS_MAX, form
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.values import CHARACTERS_MAX, form
+from synod.datasets.missing_values import is_missing
 
 FIELDS_MAX: Final = 12
 """A value with more runs of digits or letters is free text, and has no template."""

@@ -11,8 +11,8 @@ from typing import Final
 import numpy as np
 from jinja2 import Environment, StrictUndefined
 
-from replica.datasets.detection.findings import Findings
 from replica.text.output import printable
+from synod.datasets.detection.findings import Findings
 
 ROWS_MAX: Final = 200
 """Maximum number of rows shown."""

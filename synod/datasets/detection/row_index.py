@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from replica.datasets.detection.table import Ints, Table
+from synod.datasets.detection.table import Ints, Table
 
 Cells = Mapping[int, str]
 """Values by the position of their column."""

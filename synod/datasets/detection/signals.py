@@ -19,14 +19,14 @@ from typing import Final, NamedTuple
 import numpy as np
 from scipy.special import logsumexp, softmax
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.dependencies import present_codes
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.lookalikes import Lookalike, resemble_by_chance, value_lookalikes, word_lookalikes
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.table import Bits, Floats, Table
-from replica.datasets.detection.values import CHARACTERS_MAX, form, shape
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.dependencies import present_codes
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.lookalikes import Lookalike, resemble_by_chance, value_lookalikes, word_lookalikes
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.table import Bits, Floats, Table
+from synod.datasets.detection.values import CHARACTERS_MAX, form, shape
+from synod.datasets.missing_values import is_missing
 
 UNIQUE_SHARE: Final = 0.6
 """A column is nearly unique if this share of its cells have a value of their own."""

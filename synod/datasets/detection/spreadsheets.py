@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Final
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.notation import number_of, number_readings
-from replica.datasets.detection.values import form as form_of
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.notation import number_of, number_readings
+from synod.datasets.detection.values import form as form_of
 
 REWRITTEN: Final = (
     "corrections that lose digits or have an unusual format are not applied: {}. A spreadsheet may have rewritten "

@@ -12,10 +12,10 @@ from typing import Final
 import numpy as np
 from scipy.special import logsumexp, softmax
 
-from replica.datasets.detection.dependencies import GROUP_MIN
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.numbers import group_medians
-from replica.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.dependencies import GROUP_MIN
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.numbers import group_medians
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
 
 WEIGHTS: Final = np.linspace(0, 1, 11)
 PRIORS: Final = np.array([[0.02, *[0.01] * 6, 0.03, 0.04, 0.05, 0.8], [0.77, *[0.02] * 9, 0.05]])

@@ -26,16 +26,16 @@ from typing import Final, NamedTuple
 import numpy as np
 from scipy.special import expit, softmax
 
-from replica.datasets.detection.augmentation import learn
-from replica.datasets.detection.contrast import RowContrast, Scores
-from replica.datasets.detection.error_rates import ErrorRates
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.model import folds
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.repairs import abbreviates
-from replica.datasets.detection.table import Bits, Floats, Ints, Table
-from replica.datasets.detection.values import form
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.augmentation import learn
+from synod.datasets.detection.contrast import RowContrast, Scores
+from synod.datasets.detection.error_rates import ErrorRates
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.model import folds
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.repairs import abbreviates
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.values import form
+from synod.datasets.missing_values import is_missing
 
 CELLS_MIN: Final = 5
 """A value with fewer cells that resembles its correction is a typo, not a category."""

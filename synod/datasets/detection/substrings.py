@@ -12,8 +12,8 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
 
 ROWS: Final = 300
 """Sample size for discovering containment."""

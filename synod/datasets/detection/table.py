@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.detection.cells import FRACTIONAL, Column, text
-from replica.datasets.detection.notation import normalize_text, number_of_key
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.detection.cells import FRACTIONAL, Column, text
+from synod.datasets.detection.notation import normalize_text, number_of_key
 
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]

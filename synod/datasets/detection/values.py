@@ -17,10 +17,10 @@ import numpy as np
 from rapidfuzz import process
 from rapidfuzz.distance import Indel
 
-from replica.datasets.detection.cells import Column
-from replica.datasets.detection.notation import number_of
-from replica.datasets.detection.table import Floats, Ints
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.cells import Column
+from synod.datasets.detection.notation import number_of
+from synod.datasets.detection.table import Floats, Ints
+from synod.datasets.missing_values import is_missing
 
 CHARACTERS_MAX: Final = 256
 """Only this many leading characters of a value are examined."""

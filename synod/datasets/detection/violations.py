@@ -14,10 +14,10 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.cells import are_present
-from replica.datasets.detection.constraints import Constraint, Operand, Predicate, normalizers, operand_values
-from replica.datasets.detection.notation import number_of_key
-from replica.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.cells import are_present
+from synod.datasets.detection.constraints import Constraint, Operand, Predicate, normalizers, operand_values
+from synod.datasets.detection.notation import number_of_key
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
 
 PAIRS_MAX: Final = 100_000_000
 """If a constraint other than a dependency has more pairs of distinct rows, they are sampled."""

@@ -17,14 +17,14 @@ import numpy as np
 from scipy import sparse
 from scipy.optimize import minimize
 
-from replica.datasets.detection.context import Trust
-from replica.datasets.detection.dependencies import DECLARED, Dependency, groups_of, present_codes
-from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.regression import probability
-from replica.datasets.detection.table import Floats, Ints, Table
-from replica.datasets.detection.values import form
-from replica.datasets.missing_values import is_missing
+from synod.datasets.detection.context import Trust
+from synod.datasets.detection.dependencies import DECLARED, Dependency, groups_of, present_codes
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.regression import probability
+from synod.datasets.detection.table import Floats, Ints, Table
+from synod.datasets.detection.values import form
+from synod.datasets.missing_values import is_missing
 
 SHARPNESS: Final = 3.0
 """Without labels, a candidate's odds are its count raised to this power."""

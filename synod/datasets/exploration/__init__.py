@@ -7,10 +7,10 @@ Samples are streamed into a temporary DuckDB database, which spills to disk, so 
 Files are described by the manifest, and are not read. Both functions need the extra ``data``.
 """
 
-from replica.datasets.exploration.comparison import diff
-from replica.datasets.exploration.lineage import record
-from replica.datasets.exploration.profiling import profile
-from replica.datasets.exploration.results import ColumnProfile, Diff, Duplicate, Overlap, Profile, Sample, SampleChange
+from synod.datasets.exploration.comparison import diff
+from synod.datasets.exploration.lineage import record
+from synod.datasets.exploration.profiling import profile
+from synod.datasets.exploration.results import ColumnProfile, Diff, Duplicate, Overlap, Profile, Sample, SampleChange
 
 __all__ = [
     "profile",

@@ -9,14 +9,14 @@ from collections.abc import Iterable, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
-from replica.datasets.content import ContentError, Data, WrongKey
-from replica.datasets.content.storage.sources import names_directory
-from replica.datasets.exploration.results import Diff, SampleChange
 from replica.extras import extra
+from synod.datasets.content import ContentError, Data, WrongKey
+from synod.datasets.content.storage.sources import names_directory
+from synod.datasets.exploration.results import Diff, SampleChange
 
 if TYPE_CHECKING:
-    from replica.datasets.exploration.sample_table import SampleTable
-    from replica.datasets.exploration.workspace import Workspace
+    from synod.datasets.exploration.sample_table import SampleTable
+    from synod.datasets.exploration.workspace import Workspace
 
 EXAMPLES: Final = 5
 
@@ -38,9 +38,9 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         ContentError: The data cannot be read, or only one version is a table.
     """
     with extra("data"):
-        from replica.datasets.exploration.overlap import SplitContents
-        from replica.datasets.exploration.sample_table import SampleTable
-        from replica.datasets.exploration.workspace import open_workspace
+        from synod.datasets.exploration.overlap import SplitContents
+        from synod.datasets.exploration.sample_table import SampleTable
+        from synod.datasets.exploration.workspace import open_workspace
 
     if examples < 0:
         raise ValueError(f"examples cannot be negative, and is {examples}")
@@ -96,7 +96,7 @@ class _Comparison:
 
     def _load(self, table: str, samples: SampleTable, keys: Sequence[str], values: Sequence[str]) -> int:
         """Create a table with the keys ``k0``… and the hashes ``h0``… of a version. Return its row count."""
-        from replica.datasets.exploration.workspace import comparable_cells
+        from synod.datasets.exploration.workspace import comparable_cells
 
         cells = comparable_cells([*keys, *values], self._old.schema, self._new.schema)
         stored = [f"{cell} AS k{n}" for n, cell in enumerate(cells[: len(keys)])]
@@ -115,7 +115,7 @@ class _Comparison:
 
     def by_key(self, keys: Sequence[str], limit: int) -> tuple[dict[str, Any], list[_Example]]:
         """Count the differences between samples with the same key."""
-        from replica.datasets.exploration.column_groups import column_groups
+        from synod.datasets.exploration.column_groups import column_groups
 
         space, count = self._space, 0
         by_column: dict[str, int] = {}

@@ -8,10 +8,10 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content import ContentError
-from replica.datasets.exploration.results import Diff, Profile
-from replica.datasets.interfaces import MADE_BY, Artifact, Metadata
-from replica.datasets.reports import publish_report
+from synod.datasets.content import ContentError
+from synod.datasets.exploration.results import Diff, Profile
+from synod.datasets.interfaces import MADE_BY, Artifact, Metadata
+from synod.datasets.reports import publish_report
 
 BYTES_MAX: Final = 200 << 10
 """A metadata object is limited to 256 KiB."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from replica.datasets.exploration.results import Duplicate, Overlap, Sample
-from replica.datasets.exploration.sample_table import SampleTable
-from replica.datasets.exploration.workspace import Workspace
+from synod.datasets.exploration.results import Duplicate, Overlap, Sample
+from synod.datasets.exploration.sample_table import SampleTable
+from synod.datasets.exploration.workspace import Workspace
 
 
 class SplitContents:

@@ -5,15 +5,15 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Final
 
-from replica.datasets.content import Data
-from replica.datasets.exploration.results import ColumnProfile, Profile
-from replica.datasets.missing_values import MISSING
-from replica.datasets.reports import TEXT_CHARACTERS_MAX, shorten
 from replica.extras import extra
+from synod.datasets.content import Data
+from synod.datasets.exploration.results import ColumnProfile, Profile
+from synod.datasets.missing_values import MISSING
+from synod.datasets.reports import TEXT_CHARACTERS_MAX, shorten
 
 if TYPE_CHECKING:
-    from replica.datasets.exploration.sample_table import SampleTable
-    from replica.datasets.exploration.workspace import Workspace
+    from synod.datasets.exploration.sample_table import SampleTable
+    from synod.datasets.exploration.workspace import Workspace
 
 EXAMPLES: Final = 10
 BINS: Final = 20
@@ -40,10 +40,10 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         ContentError: The data cannot be read, or the column does not exist.
     """
     with extra("data"):
-        from replica.datasets.exploration.column_groups import column_groups
-        from replica.datasets.exploration.overlap import SplitContents
-        from replica.datasets.exploration.sample_table import SampleTable
-        from replica.datasets.exploration.workspace import open_workspace
+        from synod.datasets.exploration.column_groups import column_groups
+        from synod.datasets.exploration.overlap import SplitContents
+        from synod.datasets.exploration.sample_table import SampleTable
+        from synod.datasets.exploration.workspace import open_workspace
 
     if examples < 0:
         raise ValueError(f"examples cannot be negative, and is {examples}")
@@ -90,7 +90,7 @@ def _is_opaque(kind: Any) -> bool:
     """Return True for bytes, lists and records, of which only a hash is kept."""
     import pyarrow as pa
 
-    from replica.datasets.exploration.workspace import plain_type
+    from synod.datasets.exploration.workspace import plain_type
 
     return bool(pa.types.is_nested(kind := plain_type(kind)) or "binary" in str(kind))
 
@@ -99,7 +99,7 @@ def _stored(column: str, kind: Any) -> str:
     """Return the SQL for what is kept of a value. Every kind of missing value becomes null."""
     import pyarrow as pa
 
-    from replica.datasets.exploration.workspace import hashed, plain_type
+    from synod.datasets.exploration.workspace import hashed, plain_type
 
     if _is_opaque(kind):
         return f"CASE WHEN {column} IS NOT NULL THEN {hashed(column, kind)} END"
@@ -116,7 +116,7 @@ def _stored(column: str, kind: Any) -> str:
 
 
 def _profile_column(space: Workspace, column: str, field: Any, count: int) -> ColumnProfile:
-    from replica.datasets.exploration.workspace import is_number, plain_type
+    from synod.datasets.exploration.workspace import is_number, plain_type
 
     if count <= EXACT_ROWS_MAX and is_number(plain_type(field.type)) and "decimal" not in str(field.type):
         return _profile_numbers(space, column, field, count)
@@ -201,7 +201,7 @@ def _count_classes(space: Workspace, samples: SampleTable, label: str) -> tuple[
     """Return the most frequent classes, and the number of labels. Each element of a list is a label."""
     import pyarrow as pa
 
-    from replica.datasets.exploration.workspace import plain_type
+    from synod.datasets.exploration.workspace import plain_type
 
     is_list = pa.types.is_list(plain_type(samples.schema.field(label).type))
     labels = "unnest(CASE WHEN len(c0) > 0 THEN c0 ELSE [NULL] END)" if is_list else "c0"

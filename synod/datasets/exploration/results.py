@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from replica.datasets.content.manifest import PATH
+from synod.datasets.content.manifest import PATH
 
 Unit = Literal["rows", "files"]
 

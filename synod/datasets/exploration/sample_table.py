@@ -9,13 +9,13 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from replica.datasets.content import ContentError, Data, File
-from replica.datasets.content.manifest import PATH
-from replica.datasets.content.tables.frames import periods_as_text
-from replica.datasets.content.tables.joins import SPLIT_COLUMNS
-from replica.datasets.exploration.column_groups import column_groups
-from replica.datasets.exploration.results import Sample, Unit
-from replica.datasets.reports import shorten
+from synod.datasets.content import ContentError, Data, File
+from synod.datasets.content.manifest import PATH
+from synod.datasets.content.tables.frames import periods_as_text
+from synod.datasets.content.tables.joins import SPLIT_COLUMNS
+from synod.datasets.exploration.column_groups import column_groups
+from synod.datasets.exploration.results import Sample, Unit
+from synod.datasets.reports import shorten
 
 DIGEST: Final = "file digest"
 LABEL_COLUMNS: Final = ("label_name", "label", "class", "target")

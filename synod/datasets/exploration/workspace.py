@@ -15,10 +15,10 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from replica.datasets.content import ContentError
-from replica.datasets.exploration.column_groups import COLUMNS_MAX, ColumnSpill, column_groups
-from replica.datasets.exploration.sample_table import SampleTable
-from replica.datasets.missing_values import MISSING
+from synod.datasets.content import ContentError
+from synod.datasets.exploration.column_groups import COLUMNS_MAX, ColumnSpill, column_groups
+from synod.datasets.exploration.sample_table import SampleTable
+from synod.datasets.missing_values import MISSING
 
 MEMORY_LIMIT: Final = "400MB"
 THREADS: Final = 2

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.inspection.errors import WrongLabels, WrongShape
-from replica.datasets.inspection.hypotheses import Hypotheses
-from replica.datasets.inspection.records import (
+from synod.datasets.inspection.errors import WrongLabels, WrongShape
+from synod.datasets.inspection.hypotheses import Hypotheses
+from synod.datasets.inspection.records import (
     RAGGED,
     TOKENS,
     Array,
@@ -19,7 +19,7 @@ from replica.datasets.inspection.records import (
     describe_grid,
     rows_per_record,
 )
-from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, Tokens
+from synod.datasets.inspection.tokens import Overlap, Pool, Tokenizer, Tokens
 
 TRIALS: Final = 32
 """Number of records in which one symbol is replaced, to find which output position changes."""

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from replica.datasets.inspection.errors import WrongShape
-from replica.datasets.inspection.records import Array
+from synod.datasets.inspection.errors import WrongShape
+from synod.datasets.inspection.records import Array
 
 
 def in_groups(

@@ -15,8 +15,8 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from replica.datasets.inspection.records import Array
-from replica.datasets.lru_directory import LruDirectory
+from synod.datasets.inspection.records import Array
+from synod.datasets.lru_directory import LruDirectory
 
 CACHE_BYTES_MAX: Final = 16 << 30
 """Default size limit."""

@@ -11,14 +11,14 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.measures import MEASURES
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.report import LINES, render_report
-from replica.datasets.inspection.score_matrix import Finding, Sheet
-from replica.datasets.inspection.top_examples import Example
 from replica.extras import extra
 from replica.files.atomic_files import AtomicFile
+from synod.datasets.inspection.errors import InspectionError
+from synod.datasets.inspection.measures import MEASURES
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.report import LINES, render_report
+from synod.datasets.inspection.score_matrix import Finding, Sheet
+from synod.datasets.inspection.top_examples import Example
 
 FORMAT: Final = 1
 """File format version. It changes when an older reader would misread a file."""

@@ -11,10 +11,10 @@ from typing import Any, Literal
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
-from replica.datasets.inspection.hypotheses import Hypotheses
-from replica.datasets.inspection.records import Array, Block
 from replica.extras import install_command
+from synod.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
+from synod.datasets.inspection.hypotheses import Hypotheses
+from synod.datasets.inspection.records import Array, Block
 
 
 def rules(

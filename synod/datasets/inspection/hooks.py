@@ -12,10 +12,10 @@ from typing import Any, Literal, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
-from replica.datasets.inspection.layers import import_library, resolve
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.unit_axes import Units, assume_axis, tracing, units_of
+from synod.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
+from synod.datasets.inspection.layers import import_library, resolve
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.unit_axes import Units, assume_axis, tracing, units_of
 
 Behaviour: TypeAlias = Literal["activation", "gradient", "saliency", "gradient x activation"]
 Target: TypeAlias = int | Callable[[Any], Any] | None

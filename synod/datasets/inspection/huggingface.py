@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from replica.datasets.inspection.errors import InspectionError, UnknownLayer
-from replica.datasets.inspection.hooks import Behaviour, Target
-from replica.datasets.inspection.layers import import_library
-from replica.datasets.inspection.models import Model, onnx_model, torch_model
-from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, require_offsets
 from replica.extras import install_packages_command
+from synod.datasets.inspection.errors import InspectionError, UnknownLayer
+from synod.datasets.inspection.hooks import Behaviour, Target
+from synod.datasets.inspection.layers import import_library
+from synod.datasets.inspection.models import Model, onnx_model, torch_model
+from synod.datasets.inspection.tokens import Overlap, Pool, Tokenizer, require_offsets
 
 TORCH_FILES: Final = ("model.safetensors", "model.safetensors.index.json", "pytorch_model.bin")
 ONNX_FILES: Final = ("onnx/model.onnx", "model.onnx")

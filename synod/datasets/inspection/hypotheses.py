@@ -18,9 +18,9 @@ from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
-from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
 from replica.text.plurals import counted
+from synod.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
+from synod.datasets.inspection.records import Array, Block, Grid, digest, rows_of
 
 Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
 

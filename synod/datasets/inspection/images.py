@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.inspection.records import Array, Grid
+from synod.datasets.inspection.records import Array, Grid
 
 CHANNELS: Final = (1, 3, 4)
 THUMBNAIL_PIXELS: Final = 112

@@ -21,22 +21,22 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.alignment import aligned_labels
-from replica.datasets.inspection.cache import ArrayStore, Cache, MemoryStore, TemporaryFileStore
-from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.findings import Findings
-from replica.datasets.inspection.hypotheses import Columns, Hypotheses, as_hypotheses
-from replica.datasets.inspection.images import spatial_grid
-from replica.datasets.inspection.linear_probes import LinearProbe
-from replica.datasets.inspection.measures import MEASURES
-from replica.datasets.inspection.models import Model, as_models
-from replica.datasets.inspection.probes import BlockData, LogisticProbe
-from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, digest
-from replica.datasets.inspection.resampling import AnalysisSchedule, discoveries
-from replica.datasets.inspection.score_matrix import Sheet
-from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
-from replica.datasets.inspection.top_examples import TopRecords
 from replica.text.asset_names import looks_like_version
+from synod.datasets.inspection.alignment import aligned_labels
+from synod.datasets.inspection.cache import ArrayStore, Cache, MemoryStore, TemporaryFileStore
+from synod.datasets.inspection.errors import InspectionError, WrongShape
+from synod.datasets.inspection.findings import Findings
+from synod.datasets.inspection.hypotheses import Columns, Hypotheses, as_hypotheses
+from synod.datasets.inspection.images import spatial_grid
+from synod.datasets.inspection.linear_probes import LinearProbe
+from synod.datasets.inspection.measures import MEASURES
+from synod.datasets.inspection.models import Model, as_models
+from synod.datasets.inspection.probes import BlockData, LogisticProbe
+from synod.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, digest
+from synod.datasets.inspection.resampling import AnalysisSchedule, discoveries
+from synod.datasets.inspection.score_matrix import Sheet
+from synod.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
+from synod.datasets.inspection.top_examples import TopRecords
 
 BLOCK_RECORDS: Final = 512
 """Default number of records per model call."""
@@ -135,7 +135,7 @@ def inspect(
         if output is not None:
             findings.save(output)
         return findings
-    from replica.datasets.inspection.lineage import run_as_execution
+    from synod.datasets.inspection.lineage import run_as_execution
 
     if output is None:
         raise InspectionError("metadata= requires output=: the store keeps a copy of that file")

@@ -7,8 +7,8 @@ import importlib
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from replica.datasets.inspection.errors import MissingLibrary, UnknownLayer
 from replica.extras import extra_of, install_command, install_packages_command
+from synod.datasets.inspection.errors import MissingLibrary, UnknownLayer
 
 NAMES_SHOWN: Final = 8
 """Layer names in an error message."""

@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content import ContentError
-from replica.datasets.inspection.findings import Findings
-from replica.datasets.inspection.models import Model
-from replica.datasets.inspection.records import Records
-from replica.datasets.interfaces import Metadata
+from synod.datasets.content import ContentError
+from synod.datasets.inspection.findings import Findings
+from synod.datasets.inspection.models import Model
+from synod.datasets.inspection.records import Records
+from synod.datasets.interfaces import Metadata
 
 INSPECTION: Final = "Inspection"
 FINDINGS: Final = "Findings"

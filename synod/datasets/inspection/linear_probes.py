@@ -12,11 +12,11 @@ from typing import ClassVar, Final
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.measures import Scores
-from replica.datasets.inspection.probes import BlockData, training_records
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import BUCKETS, AnalysisSchedule, bucket_edges, jackknife
+from synod.datasets.inspection.errors import InspectionError
+from synod.datasets.inspection.measures import Scores
+from synod.datasets.inspection.probes import BlockData, training_records
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.resampling import BUCKETS, AnalysisSchedule, bucket_edges, jackknife
 
 UNITS_MAX: Final = 8192
 """Maximum group size: the covariance matrix is held in memory and factorized."""

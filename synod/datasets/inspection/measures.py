@@ -17,9 +17,9 @@ from typing import ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
+from synod.datasets.inspection.errors import InspectionError
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
 
 COLUMNS_AT_ONCE: Final = 16
 """Hypotheses scored per chunk, to bound the (buckets, units, hypotheses) temporaries."""

@@ -22,15 +22,15 @@ from typing import Any, Final, TypeAlias, get_args
 
 import numpy as np
 
-from replica.datasets.inspection.alignment import require_symbol_positions, token_rows
-from replica.datasets.inspection.batching import in_groups
-from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.hooks import Behaviour, HookedModule, Target
-from replica.datasets.inspection.onnx_graph import Graph
-from replica.datasets.inspection.preprocessing import network_input, pipeline_steps
-from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
-from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens, encode_checked
-from replica.datasets.inspection.torch_runner import TorchRunner, digest_weights
+from synod.datasets.inspection.alignment import require_symbol_positions, token_rows
+from synod.datasets.inspection.batching import in_groups
+from synod.datasets.inspection.errors import InspectionError, WrongShape
+from synod.datasets.inspection.hooks import Behaviour, HookedModule, Target
+from synod.datasets.inspection.onnx_graph import Graph
+from synod.datasets.inspection.preprocessing import network_input, pipeline_steps
+from synod.datasets.inspection.records import Array, Block, Grid, digest, rows_of
+from synod.datasets.inspection.tokens import Pool, Tokenizer, Tokens, encode_checked
+from synod.datasets.inspection.torch_runner import TorchRunner, digest_weights
 
 Extract: TypeAlias = Callable[[Any], Any]
 

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.layers import import_library, resolve
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.unit_axes import assume_axis, onnx_unit_axes
+from synod.datasets.inspection.errors import InspectionError, WrongShape
+from synod.datasets.inspection.layers import import_library, resolve
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.unit_axes import assume_axis, onnx_unit_axes
 
 KEEP, FILL, RAW, KEPT = (f"synod.ablation.{name}" for name in ("keep", "fill", "raw", "kept"))
 """Values added to a graph, in which an ablated layer is ``raw * keep + fill``."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from replica.datasets.inspection.errors import WrongShape
+from synod.datasets.inspection.errors import WrongShape
 
 
 def pipeline_steps(estimator: Any) -> list[Any]:

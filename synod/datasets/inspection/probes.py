@@ -17,12 +17,12 @@ from typing import ClassVar, Final, Literal, TypeAlias, get_args
 import numpy as np
 from scipy import special
 
-from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.hypotheses import Columns
-from replica.datasets.inspection.measures import Scores
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.regression import Penalty, train
-from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
+from synod.datasets.inspection.errors import InspectionError
+from synod.datasets.inspection.hypotheses import Columns
+from synod.datasets.inspection.measures import Scores
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.regression import Penalty, train
+from synod.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
 
 TRAINING_SHARE: Final = 0.8
 """The leading fraction of each (shuffled) block that is used for training."""

@@ -18,8 +18,8 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.errors import WrongShape
-from replica.datasets.inspection.versions import column_values, read_records
+from synod.datasets.inspection.errors import WrongShape
+from synod.datasets.inspection.versions import column_values, read_records
 
 Array: TypeAlias = np.ndarray[Any, Any]
 

@@ -21,7 +21,7 @@ from typing import Final, Literal, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.records import Array
+from synod.datasets.inspection.records import Array
 
 Penalty: TypeAlias = Literal["l1", "l2"]
 

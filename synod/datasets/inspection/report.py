@@ -13,11 +13,11 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.inspection.images import THUMBNAIL_PIXELS
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.score_matrix import Finding, Sheet
-from replica.datasets.inspection.top_examples import Example
 from replica.text.output import html_text
+from synod.datasets.inspection.images import THUMBNAIL_PIXELS
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.score_matrix import Finding, Sheet
+from synod.datasets.inspection.top_examples import Example
 
 LINES: Final = 20
 """Findings per table of the strongest."""

@@ -18,7 +18,7 @@ from typing import Final
 import numpy as np
 from scipy import special, stats
 
-from replica.datasets.inspection.records import Array
+from synod.datasets.inspection.records import Array
 
 BUCKETS: Final = 64
 """Jackknife groups: enough to estimate the variance, few enough to keep a sum per unit and hypothesis in each."""

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from replica.datasets.inspection.records import Array
+from synod.datasets.inspection.records import Array
 
 
 class Finding(msgspec.Struct, frozen=True):

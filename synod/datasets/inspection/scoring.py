@@ -8,12 +8,12 @@ from typing import TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.hypotheses import Columns
-from replica.datasets.inspection.linear_probes import LinearProbe, LinearProbeTrainer
-from replica.datasets.inspection.measures import Measure, Scores, Sums, View, is_rare
-from replica.datasets.inspection.probes import BlockData, LogisticProbe, LogisticProbeTrainer, group_columns
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import AnalysisSchedule, too_rare_to_wait_for
+from synod.datasets.inspection.hypotheses import Columns
+from synod.datasets.inspection.linear_probes import LinearProbe, LinearProbeTrainer
+from synod.datasets.inspection.measures import Measure, Scores, Sums, View, is_rare
+from synod.datasets.inspection.probes import BlockData, LogisticProbe, LogisticProbeTrainer, group_columns
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.resampling import AnalysisSchedule, too_rare_to_wait_for
 
 AnyMeasure: TypeAlias = Measure | LogisticProbe | LinearProbe
 

@@ -14,9 +14,9 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
-from replica.datasets.inspection.records import Array
 from replica.extras import install_packages_command
+from synod.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
+from synod.datasets.inspection.records import Array
 
 Pool: TypeAlias = Literal["mean", "max", "first", "last"]
 Overlap: TypeAlias = Literal["any", "all", "first", "exact"]

@@ -7,10 +7,10 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.inspection.images import image_size, spatial_grid, thumbnail
-from replica.datasets.inspection.records import RAGGED, TOKENS, Array, Grid, Records
-from replica.datasets.inspection.score_matrix import Finding
-from replica.datasets.inspection.tokens import Tokenizer
+from synod.datasets.inspection.images import image_size, spatial_grid, thumbnail
+from synod.datasets.inspection.records import RAGGED, TOKENS, Array, Grid, Records
+from synod.datasets.inspection.score_matrix import Finding
+from synod.datasets.inspection.tokens import Tokenizer
 
 EXAMPLES: Final = 3
 """Records kept per unit and direction."""

@@ -10,11 +10,11 @@ from typing import Any
 
 import numpy as np
 
-from replica.datasets.inspection.batching import in_groups
-from replica.datasets.inspection.hooks import BatchTarget, Behaviour, HookedModule, Target
-from replica.datasets.inspection.layers import import_library
-from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.tokens import Tokenizer, encode_checked
+from synod.datasets.inspection.batching import in_groups
+from synod.datasets.inspection.hooks import BatchTarget, Behaviour, HookedModule, Target
+from synod.datasets.inspection.layers import import_library
+from synod.datasets.inspection.records import Array
+from synod.datasets.inspection.tokens import Tokenizer, encode_checked
 
 
 def digest_weights(module: Any) -> str:

@@ -14,13 +14,13 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 
 import numpy as np
 
-from replica.datasets.inspection.alignment import aligned_labels
-from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.hypotheses import as_hypotheses
-from replica.datasets.inspection.layers import resolve
-from replica.datasets.inspection.models import Model
-from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, rows_of, rows_per_record
-from replica.datasets.inspection.score_matrix import Finding
+from synod.datasets.inspection.alignment import aligned_labels
+from synod.datasets.inspection.errors import InspectionError, WrongShape
+from synod.datasets.inspection.hypotheses import as_hypotheses
+from synod.datasets.inspection.layers import resolve
+from synod.datasets.inspection.models import Model
+from synod.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, rows_of, rows_per_record
+from synod.datasets.inspection.score_matrix import Finding
 
 Replacement: TypeAlias = Literal["mean", "zero"]
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.layers import import_library
+from synod.datasets.inspection.errors import InspectionError, WrongShape
+from synod.datasets.inspection.layers import import_library
 
 
 def read_records(data: Any, column: str | None, transform: Callable[[Any], Any] | None) -> tuple[Any, dict[str, Any]]:

@@ -7,7 +7,7 @@ original, and is published only if every other cell is the same. Needs the extra
 from replica.extras import extra
 
 with extra("data"):
-    from replica.datasets.repair.corrections import Correction
-    from replica.datasets.repair.publishing import Repair, repair
+    from synod.datasets.repair.corrections import Correction
+    from synod.datasets.repair.publishing import Repair, repair
 
 __all__ = ["repair", "Repair", "Correction"]

@@ -8,10 +8,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from replica.datasets.content.connectors.schemas import without_views
-from replica.datasets.content.tables.frames import for_parquet
-from replica.datasets.detection import TableError
-from replica.datasets.repair.text_files import Edits
+from synod.datasets.content.connectors.schemas import without_views
+from synod.datasets.content.tables.frames import for_parquet
+from synod.datasets.detection import TableError
+from synod.datasets.repair.text_files import Edits
 
 
 def parse_cells(texts: list[str], field: Any) -> Any:

@@ -9,17 +9,17 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from replica.datasets.content import Data
-from replica.datasets.content.options import Warn
-from replica.datasets.detection import Finding, Labels, Table, TableError
-from replica.datasets.detection.consistency import RowCheck
-from replica.datasets.detection.dependencies import discover
-from replica.datasets.detection.label_reader import REPEATED
-from replica.datasets.detection.labels import require_own_rows
-from replica.datasets.detection.notation import Notation, number_of
-from replica.datasets.detection.omissions import Omissions
-from replica.datasets.detection.spreadsheets import REWRITTEN, ColumnFormats
-from replica.datasets.detection.table import position
+from synod.datasets.content import Data
+from synod.datasets.content.options import Warn
+from synod.datasets.detection import Finding, Labels, Table, TableError
+from synod.datasets.detection.consistency import RowCheck
+from synod.datasets.detection.dependencies import discover
+from synod.datasets.detection.label_reader import REPEATED
+from synod.datasets.detection.labels import require_own_rows
+from synod.datasets.detection.notation import Notation, number_of
+from synod.datasets.detection.omissions import Omissions
+from synod.datasets.detection.spreadsheets import REWRITTEN, ColumnFormats
+from synod.datasets.detection.table import position
 
 UNKNOWN: Final = "wrong cells without a correction remain: {}"
 OVERRULED: Final = "suggestions that a label overrules are not applied: {}"

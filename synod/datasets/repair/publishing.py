@@ -9,12 +9,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from replica.datasets.content import Data, NotATable
-from replica.datasets.detection import Finding, TableError, read_table
-from replica.datasets.interfaces import REPAIR, Artifact, Metadata
-from replica.datasets.repair.corrections import Correction, plan_corrections, without_respellings
-from replica.datasets.repair.staging import StagedCopy
 from replica.text.asset_names import split_name
+from synod.datasets.content import Data, NotATable
+from synod.datasets.detection import Finding, TableError, read_table
+from synod.datasets.interfaces import REPAIR, Artifact, Metadata
+from synod.datasets.repair.corrections import Correction, plan_corrections, without_respellings
+from synod.datasets.repair.staging import StagedCopy
 
 
 class Repair(NamedTuple):

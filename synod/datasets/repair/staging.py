@@ -20,18 +20,18 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
-from replica.datasets.content import Data, File, ReadOptions
-from replica.datasets.content.delimited.dialect import Dialect
-from replica.datasets.content.layouts.discovery import describe
-from replica.datasets.content.manifest import Manifest
-from replica.datasets.content.options import TYPE_NAMES, Warn, read_options
-from replica.datasets.content.storage.listing import check_name
-from replica.datasets.content.tables.formats import TableFile, archive_members
-from replica.datasets.content.tables.table import Table
-from replica.datasets.detection import TableError
-from replica.datasets.repair.columnar_files import edit_arrow, edit_parquet, edit_table, parse_cells, to_parquet
-from replica.datasets.repair.corrections import Correction
-from replica.datasets.repair.text_files import Edits, edit_delimited, edit_json
+from synod.datasets.content import Data, File, ReadOptions
+from synod.datasets.content.delimited.dialect import Dialect
+from synod.datasets.content.layouts.discovery import describe
+from synod.datasets.content.manifest import Manifest
+from synod.datasets.content.options import TYPE_NAMES, Warn, read_options
+from synod.datasets.content.storage.listing import check_name
+from synod.datasets.content.tables.formats import TableFile, archive_members
+from synod.datasets.content.tables.table import Table
+from synod.datasets.detection import TableError
+from synod.datasets.repair.columnar_files import edit_arrow, edit_parquet, edit_table, parse_cells, to_parquet
+from synod.datasets.repair.corrections import Correction
+from synod.datasets.repair.text_files import Edits, edit_delimited, edit_json
 
 _COMPRESSORS: Final[dict[str, Callable[[bytes], bytes]]] = {
     **dict.fromkeys((".gz", ".gzip"), partial(gzip.compress, mtime=0)),

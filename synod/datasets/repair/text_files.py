@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_row, parse
-from replica.datasets.detection import TableError
+from synod.datasets.content.delimited.dialect import FENCE, Dialect, is_row, parse
+from synod.datasets.detection import TableError
 
 Edits = Mapping[int, Mapping[str, str]]
 """New texts by the row of a file, from 0, and by column."""

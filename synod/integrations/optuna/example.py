@@ -1,4 +1,4 @@
-"""Example Optuna study with several workers: ``python -m replica.integrations.optuna.example ENDPOINTS [WORKERS]
+"""Example Optuna study with several workers: ``python -m synod.integrations.optuna.example ENDPOINTS [WORKERS]
 [TRIALS]``.
 
 Every worker opens the study by its name and asks it for trials; they see each other's results through the journal.
@@ -11,7 +11,7 @@ import sys
 
 import optuna
 
-from replica.integrations.optuna import storage
+from synod.integrations.optuna import storage
 
 
 def objective(trial: optuna.Trial) -> float:
@@ -44,7 +44,7 @@ def run(url: str, name: str, *, workers: int = 4, trials: int = 10) -> optuna.St
 def main(arguments: list[str]) -> int:
     """Run the example, and return the exit status."""
     if not 1 <= len(arguments) <= 3:
-        sys.stderr.write("usage: python -m replica.integrations.optuna.example ENDPOINTS [WORKERS] [TRIALS]\n")
+        sys.stderr.write("usage: python -m synod.integrations.optuna.example ENDPOINTS [WORKERS] [TRIALS]\n")
         return 2
     workers, trials = (int(arguments[at]) if len(arguments) > at else given for at, given in ((1, 4), (2, 10)))
     study = run(arguments[0], "himmelblau", workers=workers, trials=trials)

@@ -15,13 +15,14 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
-from replica.metadata.assets.ordering import AliasChange, Stamp
-from replica.metadata.assets.promotion_log import PromotionLog
-from replica.metadata.assets.references import LATEST, Resolver
-from replica.metadata.assets.versions import AssetStore, validate_asset_name
-from replica.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState
-from replica.metadata.model import (
+from replica.text.asset_names import split_name
+from synod.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
+from synod.metadata.assets.ordering import AliasChange, Stamp
+from synod.metadata.assets.promotion_log import PromotionLog
+from synod.metadata.assets.references import LATEST, Resolver
+from synod.metadata.assets.versions import AssetStore, validate_asset_name
+from synod.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState
+from synod.metadata.model import (
     DRAFT,
     MODEL_TYPE,
     NAME_BYTES_MAX,
@@ -32,12 +33,11 @@ from replica.metadata.model import (
     asset_name_of,
     now_ms,
 )
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.keys import ALIAS, validate_text
-from replica.metadata.storage.pin_records import AliasMove, PointerName
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.text.asset_names import split_name
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database, reclaiming
+from synod.metadata.storage.keys import ALIAS, validate_text
+from synod.metadata.storage.pin_records import AliasMove, PointerName
+from synod.metadata.storage.transaction import TransactionBuilder
 
 ALIASES_MAX: Final = 16
 """Maximum number of aliases in one call."""

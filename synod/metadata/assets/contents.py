@@ -1,4 +1,4 @@
-"""The files of asset versions: stores them when a draft is created, and opens them, via `replica.datasets.content`."""
+"""The files of asset versions: stores them when a draft is created, and opens them, via `synod.datasets.content`."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from replica.client import SynodError
-from replica.datasets.interfaces import ANNOTATION, SPLIT
 from replica.extras import extra
-from replica.metadata.arguments import as_text, id_of
-from replica.metadata.assets.references import Resolver
-from replica.metadata.assets.versions import AssetStore, validate_asset_name
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import ARCHIVED, PUBLISHED, Artifact, AssetKind, Bump, Ref
-from replica.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import upload_directory
-from replica.metadata.storage.keys import EdgeCode
 from replica.system.platforms import home
+from synod.datasets.interfaces import ANNOTATION, SPLIT
+from synod.metadata.arguments import as_text, id_of
+from synod.metadata.assets.references import Resolver
+from synod.metadata.assets.versions import AssetStore, validate_asset_name
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, AssetKind, Bump, Ref
+from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import TagStore
+from synod.metadata.objects.writer import ObjectWriter
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_paths import upload_directory
+from synod.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Cache, Data, ReadOptions
+    from synod.datasets.content import Cache, Data, ReadOptions
 
 _log = logging.getLogger("synod.datasets")
 
@@ -60,7 +60,7 @@ class ContentStore:
     ) -> Data:
         """See `AsyncMetadata.open`."""
 
-        from replica.datasets.content import Data
+        from synod.datasets.content import Data
 
         revision = await self._db.at(at)
         found = await (
@@ -128,9 +128,9 @@ class ContentStore:
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
-            from replica.datasets.content.manifest import MANIFEST
-            from replica.datasets.content.publishing.inheritance import Predecessor
-            from replica.datasets.content.publishing.publisher import in_place_note, key_of, write
+            from synod.datasets.content.manifest import MANIFEST
+            from synod.datasets.content.publishing.inheritance import Predecessor
+            from synod.datasets.content.publishing.publisher import in_place_note, key_of, write
 
         parts = [id_of(each) for each in of]
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
@@ -198,7 +198,7 @@ class ContentStore:
 
     async def _check_coverage(self, package: Artifact, dataset: Artifact, splits: list[Artifact]) -> list[str]:
         """Describe the samples that are in no split. A failure is described too, because the package is published."""
-        from replica.datasets.content import ContentError, Data
+        from synod.datasets.content import ContentError, Data
 
         try:
             outdated = []
@@ -216,7 +216,7 @@ class ContentStore:
 
     async def _data_location(self, storage_options: Mapping[str, Any] | None) -> RootAccess:
         """Return where frames and copies go: ``SYNOD_DATA_FOLDER``, the recorded root, or the home directory."""
-        from replica.datasets.content.storage.sources import LOCATION_VARIABLE, default_location
+        from synod.datasets.content.storage.sources import LOCATION_VARIABLE, default_location
 
         locator = self._db.artifact_root
         if not os.environ.get(LOCATION_VARIABLE):

@@ -30,12 +30,12 @@ from replica.client import Compare, Delete, Get, KeyValue, Put
 from replica.client.coordination.locks import TTL_S, AsyncLock
 from replica.client.errors import LeaseLost, SynodError
 from replica.kv.operations import Got, Simple, Transacted, Transaction
-from replica.metadata.model import Artifact, now_ms
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.pin_records import JOB_DIGITS, CopiedFiles, CopyRecord, decode_copy
+from synod.metadata.model import Artifact, now_ms
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.pin_records import JOB_DIGITS, CopiedFiles, CopyRecord, decode_copy
 
 LOCK_TTL_S: Final = TTL_S
 """How long a dead copier delays its successor."""
@@ -101,7 +101,7 @@ class CopyJob:
 
     async def _reuse(self, item: KeyValue, access: RootAccess) -> bool:
         """Verify an older copy, and write its record again. Returns False if it is of no use."""
-        from replica.metadata.assets.pinned_files import is_intact
+        from synod.metadata.assets.pinned_files import is_intact
 
         name, files = self._keys.copy_name(item.key), decode_copy(item.value).files
         if files is None or not self._version.digest:  # without a digest, the original may have changed unnoticed
@@ -112,8 +112,8 @@ class CopyJob:
         return True
 
     async def _copy(self, access: RootAccess) -> None:
-        from replica.datasets.content.errors import ContentError
-        from replica.metadata.assets.pinned_files import copy_version
+        from synod.datasets.content.errors import ContentError
+        from synod.metadata.assets.pinned_files import copy_version
 
         name, cancelled = self._name + secrets.token_hex(JOB_DIGITS // 2), threading.Event()
         # The record comes before the files, so that garbage collection leaves them.
@@ -132,7 +132,7 @@ class CopyJob:
 
     async def _discard(self, name: str, revision: int, access: RootAccess) -> bool:
         """Remove a copy unless its record has changed. Returns False if it had changed, or was gone."""
-        from replica.metadata.assets.pinned_files import remove_copy
+        from synod.metadata.assets.pinned_files import remove_copy
 
         result = await self._replace(name, revision, None)
         if result.succeeded or _item_of(result) is None:

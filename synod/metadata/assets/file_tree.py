@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.media_names import CAPTION_PROPERTY
-from replica.metadata.assets.ordering import logging_order
-from replica.metadata.model import WRITER_PROPERTY, Artifact, OutputPosition
-from replica.metadata.storage.file_paths import enclosing_paths
+from synod.metadata.assets.media_names import CAPTION_PROPERTY
+from synod.metadata.assets.ordering import logging_order
+from synod.metadata.model import WRITER_PROPERTY, Artifact, OutputPosition
+from synod.metadata.storage.file_paths import enclosing_paths
 
 if TYPE_CHECKING:
-    from replica.datasets.content.manifest import File
+    from synod.datasets.content.manifest import File
 
 LOWEST: Final = (-1, -1)
 """The order of the files in a run's directory that have no artifact."""

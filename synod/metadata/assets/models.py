@@ -14,12 +14,12 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.arguments import id_of, one_of
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.assets.promotion_log import PromotionLog, StageMove
-from replica.metadata.assets.renaming import RETIRED, AssetRenamer
-from replica.metadata.assets.stages import (
+from synod.metadata.arguments import id_of, one_of
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.assets.promotion_log import PromotionLog, StageMove
+from synod.metadata.assets.renaming import RETIRED, AssetRenamer
+from synod.metadata.assets.stages import (
     ACTIVE_STAGES,
     ARCHIVED_STAGE,
     NO_STAGE,
@@ -28,9 +28,9 @@ from replica.metadata.assets.stages import (
     VersionStage,
     stage_of,
 )
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import InvalidValue, NotFound, WrongState, referenced
-from replica.metadata.model import (
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.errors import InvalidValue, NotFound, WrongState, referenced
+from synod.metadata.model import (
     ARCHIVED,
     FILE_TYPE,
     MODEL_STAGE_TAG,
@@ -46,16 +46,16 @@ from replica.metadata.model import (
     asset_name_of,
     now_ms,
 )
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import TagStore, decode_tag
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter, new_object
-from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.storage.keys import ALIAS
-from replica.metadata.storage.listing_cache import ListingCache
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import TagStore, decode_tag
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.objects.writer import ObjectWriter, new_object
+from synod.metadata.storage.database import Database, reclaiming
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.storage.keys import ALIAS
+from synod.metadata.storage.listing_cache import ListingCache
+from synod.metadata.storage.transaction import TransactionBuilder
 
 R = TypeVar("R")
 

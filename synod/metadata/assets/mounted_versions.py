@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.file_tree import overlap
-from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution
-from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.assets.file_tree import overlap
+from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution
+from synod.metadata.objects.file_registry import MANIFEST, lists_files, path_of
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import EdgeCode
 
 
 async def find_mounting_run(db: Database, version: Artifact, revision: int) -> Execution | None:

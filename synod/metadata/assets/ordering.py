@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from replica.metadata.model import Artifact, OutputPosition
+from synod.metadata.model import Artifact, OutputPosition
 
 Arrival = tuple[int, int]
 """The creation time and the revision of an output."""

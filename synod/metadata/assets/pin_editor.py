@@ -12,12 +12,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.metadata.assets.version_copier import VersionCopier
-from replica.metadata.errors import InvalidValue, WrongState, missing_object
-from replica.metadata.model import ARCHIVED, PUBLISHED, Artifact, Promotion, Version, asset_name_of, now_ms
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.pin_records import (
+from synod.metadata.assets.version_copier import VersionCopier
+from synod.metadata.errors import InvalidValue, WrongState, missing_object
+from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Promotion, Version, asset_name_of, now_ms
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.pin_records import (
     CopyRecord,
     PinnedVersion,
     PinRecord,
@@ -25,7 +25,7 @@ from replica.metadata.storage.pin_records import (
     ProtectionPolicy,
     encode_policy,
 )
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import TransactionBuilder
 
 ROLLBACKS_MAX: Final = 32
 """The earlier targets that a pin remembers."""

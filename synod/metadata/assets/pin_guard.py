@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.models import ModelStore
-from replica.metadata.assets.pin_editor import PinEditor
-from replica.metadata.assets.request_order import RequestOrder
-from replica.metadata.assets.version_copier import VersionCopier
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import Protected, pinned_version
-from replica.metadata.model import ACTIVE_STAGES, PURGED, Artifact, asset_name_of
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.pin_records import (
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.models import ModelStore
+from synod.metadata.assets.pin_editor import PinEditor
+from synod.metadata.assets.request_order import RequestOrder
+from synod.metadata.assets.version_copier import VersionCopier
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.errors import Protected, pinned_version
+from synod.metadata.model import ACTIVE_STAGES, PURGED, Artifact, asset_name_of
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.pin_records import (
     AliasMove,
     AssetRename,
     PinRecord,
@@ -28,7 +28,7 @@ from replica.metadata.storage.pin_records import (
     StageAssignment,
     VersionChange,
 )
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import TransactionBuilder
 
 DROPPED_WITH_MODEL_MAX: Final = 24
 """Pinned versions whose records fit the transaction that renames or deletes their model."""

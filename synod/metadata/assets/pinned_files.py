@@ -12,22 +12,22 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.access.teams import team_of_prefix
-from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from replica.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
-from replica.datasets.content.publishing.file_store import store_file, store_manifest
-from replica.datasets.content.reading.fileset import manifest_directory
-from replica.datasets.content.storage.drivers import is_chained
-from replica.datasets.content.storage.listing import check_name, list_files
-from replica.datasets.content.storage.sources import Source, file_name, is_web
 from replica.files.scratch_files import scratch_file
-from replica.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
-from replica.metadata.model import Artifact
-from replica.metadata.objects.file_registry import lists_files
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.storage.pin_records import CopiedFiles
+from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
+from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
+from synod.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
+from synod.datasets.content.publishing.file_store import store_file, store_manifest
+from synod.datasets.content.reading.fileset import manifest_directory
+from synod.datasets.content.storage.drivers import is_chained
+from synod.datasets.content.storage.listing import check_name, list_files
+from synod.datasets.content.storage.sources import Source, file_name, is_web
+from synod.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
+from synod.metadata.model import Artifact
+from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.pin_records import CopiedFiles
 
 INLINE_BYTES_MAX: Final = 16 << 10
 

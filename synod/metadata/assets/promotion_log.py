@@ -15,16 +15,16 @@ import msgspec
 from replica.client import KeyValue
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
-from replica.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, PUBLISHED, Artifact, StageChange, asset_name_of, now_ms
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.keys import type_number
-from replica.metadata.storage.pin_records import StageAssignment
-from replica.metadata.storage.transaction import TransactionBuilder
 from replica.text.asset_names import split_name
+from synod.metadata.assets.stages import ACTIVE_STAGES, stage_of
+from synod.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, PUBLISHED, Artifact, StageChange, asset_name_of, now_ms
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.index_keys import entry_owner
+from synod.metadata.storage.keys import type_number
+from synod.metadata.storage.pin_records import StageAssignment
+from synod.metadata.storage.transaction import TransactionBuilder
 
 DELETED_PER_TRANSACTION: Final = 1000
 VERSIONS_PER_READ: Final = 16

@@ -17,11 +17,11 @@ from replica.client import AsyncWatch
 from replica.client.errors import Closed, Compacted, Indefinite, Overloaded, Unavailable
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.promotions import Pointer, PromotionStore, validate_pointer
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, Promotion
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.storage.database import Database
+from synod.metadata.assets.promotions import Pointer, PromotionStore, validate_pointer
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, Promotion
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.storage.database import Database
 
 RETRY_S: Final = 0.2
 """The pause before a read is repeated during an outage."""

@@ -15,19 +15,19 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_int, one_of
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.models import ARCHIVED_PER_TRANSACTION, ModelStore
-from replica.metadata.assets.promotion_log import PromotionLog, decode_promotion
-from replica.metadata.assets.stages import ACTIVE_STAGES, NO_STAGE
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.model import NAME_BYTES_MAX, PURGED, Artifact, Asset, Promotion, Ref, now_ms
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import validate_text
-from replica.metadata.storage.pin_records import PinRecord, PointerName
-from replica.metadata.storage.transaction import TransactionBuilder
 from replica.text.asset_names import split_name
+from synod.metadata.arguments import as_int, one_of
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.models import ARCHIVED_PER_TRANSACTION, ModelStore
+from synod.metadata.assets.promotion_log import PromotionLog, decode_promotion
+from synod.metadata.assets.stages import ACTIVE_STAGES, NO_STAGE
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.errors import NotFound, WrongState
+from synod.metadata.model import NAME_BYTES_MAX, PURGED, Artifact, Asset, Promotion, Ref, now_ms
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import validate_text
+from synod.metadata.storage.pin_records import PinRecord, PointerName
+from synod.metadata.storage.transaction import TransactionBuilder
 
 PROMOTIONS_MAX: Final = 1000
 """The default number of moves in a history."""

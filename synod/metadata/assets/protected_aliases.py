@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from replica.client.auth import LEVEL_5
 from replica.client.errors import Unsupported
-from replica.metadata.arguments import one_of
-from replica.metadata.assets.aliases import AliasStore, validate_alias, validate_word
-from replica.metadata.assets.models import is_registered
-from replica.metadata.assets.pin_guard import PinGuard
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import InvalidValue, NotFound, PartlyProtected, Superseded, WrongState, logger
-from replica.metadata.model import (
+from synod.metadata.arguments import one_of
+from synod.metadata.assets.aliases import AliasStore, validate_alias, validate_word
+from synod.metadata.assets.models import is_registered
+from synod.metadata.assets.pin_guard import PinGuard
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.errors import InvalidValue, NotFound, PartlyProtected, Superseded, WrongState, logger
+from synod.metadata.model import (
     ACTIVE_STAGES,
     MODEL_TYPE,
     NAME_BYTES_MAX,
@@ -29,10 +29,10 @@ from replica.metadata.model import (
     ProtectionRule,
     asset_name_of,
 )
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import validate_text
-from replica.metadata.storage.pin_records import PinRecord, PointerName, ProtectionPolicy, encode_policy
-from replica.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import validate_text
+from synod.metadata.storage.pin_records import PinRecord, PointerName, ProtectionPolicy, encode_policy
+from synod.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
 
 
 class PlannedCopy(NamedTuple):
@@ -77,7 +77,7 @@ class AliasProtection:
         names = await self._pointers(rule, revision)
         copies = await self._plan(rule, names, revision) if rule.covers_data_sets else []
         if others := [each.version for each in copies if not each.is_model]:
-            from replica.datasets.content.storage.listing import abbreviate
+            from synod.datasets.content.storage.listing import abbreviate
 
             logger.warning(
                 "the rule %s also covers data sets, and copies %s into the artifact root. To protect only models, lift "

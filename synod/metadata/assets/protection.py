@@ -8,16 +8,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.client.auth import ALL_KEYS, PROTECTED_PREFIX
-from replica.metadata.batching import batched
-from replica.metadata.errors import InvalidValue, WrongState
-from replica.metadata.model import MODEL_TYPE
-from replica.metadata.objects.file_registry import reference_of
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.pin_records import ProtectionPolicy, encode_policy
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.batching import batched
+from synod.metadata.errors import InvalidValue, WrongState
+from synod.metadata.model import MODEL_TYPE
+from synod.metadata.objects.file_registry import reference_of
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.pin_records import ProtectionPolicy, encode_policy
+from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_VERSIONS: Final = 32
 

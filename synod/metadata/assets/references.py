@@ -10,11 +10,12 @@ from contextlib import suppress
 from typing import Final
 
 from replica.client import KeyValue
-from replica.metadata.arguments import NUMBER, id_of, needs_lookup
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
-from replica.metadata.identifiers import is_external_run_id, padded_native_id
-from replica.metadata.model import (
+from replica.text.asset_names import split_name
+from synod.metadata.arguments import NUMBER, id_of, needs_lookup
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.errors import InvalidValue, NotFound, StaleRevision
+from synod.metadata.identifiers import is_external_run_id, padded_native_id
+from synod.metadata.model import (
     MODEL_TYPE,
     NAME_BYTES_MAX,
     PUBLISHED,
@@ -28,12 +29,11 @@ from replica.metadata.model import (
     asset_name_of,
     is_deleted,
 )
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import type_number, validate_text
-from replica.metadata.storage.pin_records import PointerName
-from replica.text.asset_names import split_name
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import type_number, validate_text
+from synod.metadata.storage.pin_records import PointerName
 
 LATEST: Final = "latest"
 

@@ -16,17 +16,17 @@ import msgspec
 
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.promotion_log import PromotionLog
-from replica.metadata.assets.references import LATEST
-from replica.metadata.assets.versions import PURGED_WITH_MODEL, AssetStore
-from replica.metadata.errors import AlreadyExists
-from replica.metadata.model import ARCHIVED, PURGED, Asset, now_ms
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
-from replica.metadata.storage.pin_records import AssetRename
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.promotion_log import PromotionLog
+from synod.metadata.assets.references import LATEST
+from synod.metadata.assets.versions import PURGED_WITH_MODEL, AssetStore
+from synod.metadata.errors import AlreadyExists
+from synod.metadata.model import ARCHIVED, PURGED, Asset, now_ms
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import trailing_id
+from synod.metadata.storage.pin_records import AssetRename
+from synod.metadata.storage.transaction import TransactionBuilder
 
 RETIRED: Final = re.compile(r"~deleted-[0-9]+\Z")
 """Matches the end of a retired asset's name."""

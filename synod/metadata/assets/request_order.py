@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from replica.metadata.assets.aliases import AliasStore, decode_change
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.errors import Superseded
-from replica.metadata.model import ACTIVE_STAGES, asset_name_of
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.pin_records import AliasMove, PointerName, StageAssignment
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.assets.aliases import AliasStore, decode_change
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.errors import Superseded
+from synod.metadata.model import ACTIVE_STAGES, asset_name_of
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.pin_records import AliasMove, PointerName, StageAssignment
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 class RequestOrder:

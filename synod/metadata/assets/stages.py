@@ -8,14 +8,14 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.model import ACTIVE_STAGES as ACTIVE_STAGES  # noqa: PLC0414
-from replica.metadata.model import ARCHIVED, MODEL_STAGE_TAG, PURGED, Artifact, Asset
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.keys import type_number
-from replica.metadata.storage.listing_cache import count_keys, written_keys, written_objects
+from synod.metadata.model import ACTIVE_STAGES as ACTIVE_STAGES  # noqa: PLC0414
+from synod.metadata.model import ARCHIVED, MODEL_STAGE_TAG, PURGED, Artifact, Asset
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.index_keys import entry_owner
+from synod.metadata.storage.keys import type_number
+from synod.metadata.storage.listing_cache import count_keys, written_keys, written_objects
 
 NO_STAGE: Final = "None"
 ARCHIVED_STAGE: Final = "Archived"

@@ -11,19 +11,19 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.publishing.digests import TRANSFERS
-from replica.datasets.content.reading.fileset import FileSet, manifest_directory
-from replica.datasets.content.storage import remote
-from replica.datasets.content.storage.drivers import is_chained
-from replica.datasets.content.storage.listing import check_name, list_files
-from replica.datasets.content.storage.sources import Source, is_web
-from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
-from replica.metadata.objects.file_registry import lists_files
-from replica.metadata.storage.file_paths import parse_path, to_location
 from replica.system.platforms import native_path
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import ContentError, NoData, UnsafeName
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.datasets.content.publishing.digests import TRANSFERS
+from synod.datasets.content.reading.fileset import FileSet, manifest_directory
+from synod.datasets.content.storage import remote
+from synod.datasets.content.storage.drivers import is_chained
+from synod.datasets.content.storage.listing import check_name, list_files
+from synod.datasets.content.storage.sources import Source, is_web
+from synod.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
+from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.storage.file_paths import parse_path, to_location
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -7,19 +7,19 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.copy_jobs import CopyJob, FinishedCopy
-from replica.metadata.assets.mounted_versions import find_mounting_run
-from replica.metadata.errors import WrongState
-from replica.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.objects.tags import decode_tags
-from replica.metadata.storage.addresses import to_address
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.codec import encode, encode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import pinned_root
-from replica.metadata.storage.pin_records import CONTENT_TAGS, PROMPT_SOURCES, CopyRecord, PinnedVersion, fingerprint
-from replica.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
+from synod.metadata.assets.copy_jobs import CopyJob, FinishedCopy
+from synod.metadata.assets.mounted_versions import find_mounting_run
+from synod.metadata.errors import WrongState
+from synod.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.objects.tags import decode_tags
+from synod.metadata.storage.addresses import to_address
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.codec import encode, encode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_paths import pinned_root
+from synod.metadata.storage.pin_records import CONTENT_TAGS, PROMPT_SOURCES, CopyRecord, PinnedVersion, fingerprint
+from synod.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
 
 
 class VersionCopier:
@@ -60,7 +60,7 @@ class VersionCopier:
 
         If there is none, this waits for the version's job, and then has the transaction built again.
         """
-        from replica.datasets.content.errors import ContentError
+        from synod.datasets.content.errors import ContentError
 
         job, arrival = CopyJob(self._db, version), txn.arrival
         if copy := await job.find(txn.revision, arrival.revision):

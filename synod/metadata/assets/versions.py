@@ -19,11 +19,11 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_tuple, id_of, one_of
-from replica.metadata.assets.promotion_log import PromotionLog, StageMove
-from replica.metadata.assets.stages import stage_of
-from replica.metadata.errors import InvalidValue, NotFound, WrongState, referenced
-from replica.metadata.model import (
+from synod.metadata.arguments import as_tuple, id_of, one_of
+from synod.metadata.assets.promotion_log import PromotionLog, StageMove
+from synod.metadata.assets.stages import stage_of
+from synod.metadata.errors import InvalidValue, NotFound, WrongState, referenced
+from synod.metadata.model import (
     ARCHIVED,
     ASSET_KINDS,
     AUTHOR_PROPERTY,
@@ -46,15 +46,15 @@ from replica.metadata.model import (
     Version,
     now_ms,
 )
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter, new_object
-from replica.metadata.storage.codec import NO_OUTPUT_FIELDS, decode_object, encode
-from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, validate_text
-from replica.metadata.storage.pin_records import VersionChange
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.objects.writer import ObjectWriter, new_object
+from synod.metadata.storage.codec import NO_OUTPUT_FIELDS, decode_object, encode
+from synod.metadata.storage.database import Database, reclaiming
+from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, validate_text
+from synod.metadata.storage.pin_records import VersionChange
+from synod.metadata.storage.transaction import TransactionBuilder
 
 ASSET_NAME_BYTES_MAX: Final = NAME_BYTES_MAX - 64  # the rest is for the suffix of a version
 

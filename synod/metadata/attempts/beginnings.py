@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from functools import partial
 
 from replica.kv.operations import prefix_end
-from replica.metadata.backend import Backend
-from replica.metadata.metrics.archive import Entry, PointArchive
-from replica.metadata.model import Point
-from replica.metadata.storage.archive_keys import shared_block
-from replica.metadata.storage.keys import ArchiveSection
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.archive import Entry, PointArchive
+from synod.metadata.model import Point
+from synod.metadata.storage.archive_keys import shared_block
+from synod.metadata.storage.keys import ArchiveSection
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 async def read_beginning(backend: Backend, fork: int, revision: int) -> PointArchive:

@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.history import sort_entries
-from replica.metadata.attempts.legacy import guess_discarded
-from replica.metadata.attempts.records import (
+from synod.metadata.attempts.history import sort_entries
+from synod.metadata.attempts.legacy import guess_discarded
+from synod.metadata.attempts.records import (
     StepOwners,
     StoredAttempt,
     cut_steps,
@@ -27,7 +27,7 @@ from replica.metadata.attempts.records import (
     in_order,
     place,
 )
-from replica.metadata.metrics.archive import Entry, point_key
+from synod.metadata.metrics.archive import Entry, point_key
 
 
 class Pair(NamedTuple):

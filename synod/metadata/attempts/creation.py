@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from replica.client import KeyValue
-from replica.metadata.attempts.forks import link_to_source
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import ensure_experiment, experiments_of
-from replica.metadata.lifecycle.records import Begin
-from replica.metadata.lifecycle.states import UNLEASED, write_run
-from replica.metadata.lifecycle.trash import revive_experiments
-from replica.metadata.model import EXPERIMENT, RUN_TYPE, RUNNING, SERIAL_BITS, Execution, is_deleted
-from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.attempts.forks import link_to_source
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.lifecycle.experiments import ensure_experiment, experiments_of
+from synod.metadata.lifecycle.records import Begin
+from synod.metadata.lifecycle.states import UNLEASED, write_run
+from synod.metadata.lifecycle.trash import revive_experiments
+from synod.metadata.model import EXPERIMENT, RUN_TYPE, RUNNING, SERIAL_BITS, Execution, is_deleted
+from synod.metadata.objects.writer import new_object
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 def built_in_types(begin: Begin) -> list[str]:

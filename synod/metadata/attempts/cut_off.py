@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from replica.metadata.attempts.records import CREATOR, StoredAttempt, have_diverged
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import RESERVED, Artifact, late_attempt
+from synod.metadata.attempts.records import CREATOR, StoredAttempt, have_diverged
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.model import RESERVED, Artifact, late_attempt
 
 CURVE_STEP_PROPERTY: Final = RESERVED + "curve_step"
 """Where the curves were when a version was saved, if its own step counts something else, as Lightning's step counts

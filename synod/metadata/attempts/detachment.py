@@ -7,13 +7,13 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
-from replica.metadata.assets.media_names import step_of
-from replica.metadata.attempts.creation import create_run
-from replica.metadata.attempts.cut_off import split_cut_off
-from replica.metadata.attempts.forks import ATTEMPT_TAG, SOURCE_TAG, STEP_TAG, link_tags
-from replica.metadata.attempts.history import UNKNOWN, HistoryEdit, RunHistory, edit_history, sort_entries
-from replica.metadata.attempts.key_lookup import external_id_for
-from replica.metadata.attempts.media import (
+from synod.metadata.assets.media_names import step_of
+from synod.metadata.attempts.creation import create_run
+from synod.metadata.attempts.cut_off import split_cut_off
+from synod.metadata.attempts.forks import ATTEMPT_TAG, SOURCE_TAG, STEP_TAG, link_tags
+from synod.metadata.attempts.history import UNKNOWN, HistoryEdit, RunHistory, edit_history, sort_entries
+from synod.metadata.attempts.key_lookup import external_id_for
+from synod.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
     attempt_of,
@@ -21,14 +21,14 @@ from replica.metadata.attempts.media import (
     read_media,
     write_media,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, NotFound, WrongState, logger
-from replica.metadata.lifecycle.records import Begin
-from replica.metadata.lifecycle.states import end_run
-from replica.metadata.metrics.archive import Entry
-from replica.metadata.metrics.journal import missing_points
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, NotFound, WrongState, logger
+from synod.metadata.lifecycle.records import Begin
+from synod.metadata.lifecycle.states import end_run
+from synod.metadata.metrics.archive import Entry
+from synod.metadata.metrics.journal import missing_points
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import (
     DETAILS_PROPERTY,
     FAILED,
     FILE_TYPE,
@@ -38,12 +38,12 @@ from replica.metadata.model import (
     Artifact,
     Execution,
 )
-from replica.metadata.objects.file_registry import path_of
-from replica.metadata.objects.params import put_params
-from replica.metadata.results import RunAttempt
-from replica.metadata.scores.later_values import merge_notes, notes_of, with_later_values
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.file_registry import path_of
+from synod.metadata.objects.params import put_params
+from synod.metadata.results import RunAttempt
+from synod.metadata.scores.later_values import merge_notes, notes_of, with_later_values
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 async def detach(backend: Backend, history: RunHistory, described: RunAttempt) -> Execution:

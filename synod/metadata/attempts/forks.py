@@ -12,15 +12,15 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.records import CREATOR, read_attempts, with_creator
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import NotFound, logger
-from replica.metadata.identifiers import padded_native_id
-from replica.metadata.lifecycle.records import Begin, Fork
-from replica.metadata.model import RUN_TYPE, Execution
-from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.attempts.records import CREATOR, read_attempts, with_creator
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import NotFound, logger
+from synod.metadata.identifiers import padded_native_id
+from synod.metadata.lifecycle.records import Begin, Fork
+from synod.metadata.model import RUN_TYPE, Execution
+from synod.metadata.storage.index_keys import entry_owner
+from synod.metadata.storage.transaction import TransactionBuilder
 
 SOURCE_TAG: Final = "synod.fork.source"
 """MLflow's id of the source."""

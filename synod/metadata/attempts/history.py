@@ -12,7 +12,7 @@ import msgspec
 from replica.client import Unchanged
 from replica.client.errors import Compacted, Conflict
 from replica.kv.operations import prefix_end
-from replica.metadata.attempts.records import (
+from synod.metadata.attempts.records import (
     Outcome,
     StepOwners,
     StoredAttempt,
@@ -21,18 +21,18 @@ from replica.metadata.attempts.records import (
     last_owner,
     with_creator,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.archive import Entry, EntryPool, PointArchive
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.journal import Journal
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import Execution, Point
-from replica.metadata.objects.params import batches
-from replica.metadata.storage import archive_keys
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import ATTEMPTS
-from replica.metadata.storage.keys import ArchiveSection
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.metrics.archive import Entry, EntryPool, PointArchive
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.journal import Journal
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import Execution, Point
+from synod.metadata.objects.params import batches
+from synod.metadata.storage import archive_keys
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import ATTEMPTS
+from synod.metadata.storage.keys import ArchiveSection
 
 UNKNOWN: Final = "UNKNOWN"
 

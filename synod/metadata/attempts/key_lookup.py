@@ -7,20 +7,20 @@ import hashlib
 from functools import partial
 from typing import Final, NamedTuple
 
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.attempts.creation import find_parent
-from replica.metadata.attempts.records import (
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.attempts.creation import find_parent
+from synod.metadata.attempts.records import (
     read_attempts,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.experiments import read_former_names, read_named_experiment
-from replica.metadata.lifecycle.records import KEY_TAG, Header
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.experiments import read_former_names, read_named_experiment
+from synod.metadata.lifecycle.records import KEY_TAG, Header
+from synod.metadata.model import (
     COMPLETE,
     AnyObject,
     Execution,
 )
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.keys import EdgeCode
 
 FAMILY_DIGITS: Final = 16
 """The external ids of runs with one key and one name of an experiment begin with this many equal digits."""

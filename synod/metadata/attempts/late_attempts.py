@@ -15,15 +15,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.cut_off import find_owner, measure_gap
-from replica.metadata.attempts.history import HistoryEdit, RunHistory, edit_history, sort_entries
-from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY, attempt_of, hide_media, move_media, read_media
-from replica.metadata.attempts.records import SUPERSEDED, StoredAttempt, cut_steps
-from replica.metadata.backend import Backend
-from replica.metadata.metrics.archive import Entry, PointArchive
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import PURGED, Artifact
-from replica.metadata.storage.keys import ArchiveSection, EdgeCode
+from synod.metadata.attempts.cut_off import find_owner, measure_gap
+from synod.metadata.attempts.history import HistoryEdit, RunHistory, edit_history, sort_entries
+from synod.metadata.attempts.media import DEFAULT_STEP_PROPERTY, attempt_of, hide_media, move_media, read_media
+from synod.metadata.attempts.records import SUPERSEDED, StoredAttempt, cut_steps
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.archive import Entry, PointArchive
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import PURGED, Artifact
+from synod.metadata.storage.keys import ArchiveSection, EdgeCode
 
 _logger: Final = logging.getLogger("synod.tracking")
 

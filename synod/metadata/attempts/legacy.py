@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.attempts.records import CREATOR, StoredAttempt, read_attempts
-from replica.metadata.backend import Backend
-from replica.metadata.errors import StaleRevision
-from replica.metadata.model import (
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.attempts.records import CREATOR, StoredAttempt, read_attempts
+from synod.metadata.backend import Backend
+from synod.metadata.errors import StaleRevision
+from synod.metadata.model import (
     DELETED_PROPERTY,
     Artifact,
     Execution,
     Point,
 )
-from replica.metadata.objects.past_reader import state_at
-from replica.metadata.storage.codec import decode_object
+from synod.metadata.objects.past_reader import state_at
+from synod.metadata.storage.codec import decode_object
 
 
 async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:

@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Final
 
 from replica.client.errors import LeaseUnknown
-from replica.metadata.backend import Backend
 from replica.system.platforms import now
+from synod.metadata.backend import Backend
 
 POLL_S: Final = 0.25
 

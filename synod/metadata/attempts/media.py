@@ -17,20 +17,20 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.metadata.assets.media_names import STEP_PROPERTY, parse_media_name, step_of
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.records import StepOwners
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.lifecycle.states import require_fence
-from replica.metadata.model import FILE_TYPE, RESERVED, Artifact
-from replica.metadata.objects.file_registry import path_of
-from replica.metadata.objects.reader import decode_edge
-from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
-from replica.metadata.storage import archive_keys
-from replica.metadata.storage.codec import decode_object, encode_object
-from replica.metadata.storage.keys import ArchiveSection, EdgeCode, trailing_id, type_range
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.assets.media_names import STEP_PROPERTY, parse_media_name, step_of
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.attempts.records import StepOwners
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.lifecycle.states import require_fence
+from synod.metadata.model import FILE_TYPE, RESERVED, Artifact
+from synod.metadata.objects.file_registry import path_of
+from synod.metadata.objects.reader import decode_edge
+from synod.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from synod.metadata.storage import archive_keys
+from synod.metadata.storage.codec import decode_object, encode_object
+from synod.metadata.storage.keys import ArchiveSection, EdgeCode, trailing_id, type_range
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 IMAGES_TAG: Final = "mlflow.loggedImages"
 TABLES_TAG: Final = "mlflow.loggedArtifacts"

@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from replica.client import Put
 from replica.kv.operations import DeleteRange, Simple
-from replica.metadata.attempts.records import CREATOR, NO_FENCE
-from replica.metadata.attempts.starter import Predecessor
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.metrics.archive import encode_block
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.rows import Series
-from replica.metadata.model import Point
+from synod.metadata.attempts.records import CREATOR, NO_FENCE
+from synod.metadata.attempts.starter import Predecessor
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.metrics.archive import encode_block
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.metrics.rows import Series
+from synod.metadata.model import Point
 
 COMBINED_BLOCKS: Final = 64
 COMBINED_POINTS_MAX: Final = 10_000

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from replica.metadata.arguments import as_int, as_tuple, id_of
-from replica.metadata.attempts.detachment import detach
-from replica.metadata.attempts.forks import ForkLink, read_forks, read_link
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.media import read_hidden_media
-from replica.metadata.attempts.records import StoredAttempt
-from replica.metadata.attempts.selections import read_shared
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import Execution, Point, Ref
-from replica.metadata.objects.params import read_params
-from replica.metadata.results import Curve, Curves, ForkSource, RunAttempt
+from synod.metadata.arguments import as_int, as_tuple, id_of
+from synod.metadata.attempts.detachment import detach
+from synod.metadata.attempts.forks import ForkLink, read_forks, read_link
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.attempts.media import read_hidden_media
+from synod.metadata.attempts.records import StoredAttempt
+from synod.metadata.attempts.selections import read_shared
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import Execution, Point, Ref
+from synod.metadata.objects.params import read_params
+from synod.metadata.results import Curve, Curves, ForkSource, RunAttempt
 
 
 class AttemptReader:

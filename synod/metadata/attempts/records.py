@@ -14,9 +14,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.records import Launch
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.records import Launch
 
 NO_FENCE: Final = 0
 """The fencing token of a run that was never resumed."""

@@ -18,25 +18,25 @@ import msgspec
 
 from replica.client import Compare, Put
 from replica.client.errors import Conflict
-from replica.metadata.assets.media_names import STEP_PROPERTY
-from replica.metadata.attempts.cut_off import lowest_near_step
-from replica.metadata.attempts.history import attribute
-from replica.metadata.attempts.media import hide_media, read_media
-from replica.metadata.attempts.records import NO_FENCE, StepOwners, read_attempts, with_creator
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import RunLost, WrongState, resumed_elsewhere
-from replica.metadata.lifecycle.experiments import read_contexts
-from replica.metadata.lifecycle.states import read_run, write_state
-from replica.metadata.lifecycle.trash import revive
-from replica.metadata.metrics.archive import EntryPool, PointArchive
-from replica.metadata.metrics.guard import OwnerGuard
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.points import CURVES_AT_ONCE
-from replica.metadata.model import COMPLETE, LATER_FAILURE_TAG, RUNNING, TRACEBACK_TAGS, Execution, Point, is_deleted
-from replica.metadata.storage import archive_keys
-from replica.metadata.storage.keys import LAYOUT_2, ArchiveSection
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.assets.media_names import STEP_PROPERTY
+from synod.metadata.attempts.cut_off import lowest_near_step
+from synod.metadata.attempts.history import attribute
+from synod.metadata.attempts.media import hide_media, read_media
+from synod.metadata.attempts.records import NO_FENCE, StepOwners, read_attempts, with_creator
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import RunLost, WrongState, resumed_elsewhere
+from synod.metadata.lifecycle.experiments import read_contexts
+from synod.metadata.lifecycle.states import read_run, write_state
+from synod.metadata.lifecycle.trash import revive
+from synod.metadata.metrics.archive import EntryPool, PointArchive
+from synod.metadata.metrics.guard import OwnerGuard
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.metrics.points import CURVES_AT_ONCE
+from synod.metadata.model import COMPLETE, LATER_FAILURE_TAG, RUNNING, TRACEBACK_TAGS, Execution, Point, is_deleted
+from synod.metadata.storage import archive_keys
+from synod.metadata.storage.keys import LAYOUT_2, ArchiveSection
+from synod.metadata.storage.transaction import TransactionBuilder
 
 GUEST_ADVICE: Final = "An evaluation can use synod.get_run({run}).log() and .log_artifact(), which take no run over"
 

@@ -16,16 +16,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.client.port import scheme_of
-from replica.metadata.attempts.creation import create_run, prepare_run
-from replica.metadata.attempts.forks import without_required_source
-from replica.metadata.attempts.key_lookup import external_id_for, find_run
-from replica.metadata.attempts.records import read_attempts
-from replica.metadata.attempts.starter import AttemptStarter, bind_header, bind_run
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, AttemptNotStarted, RunLost
-from replica.metadata.lifecycle.records import Attempt, Begin, Header
-from replica.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
 from replica.system.platforms import now
+from synod.metadata.attempts.creation import create_run, prepare_run
+from synod.metadata.attempts.forks import without_required_source
+from synod.metadata.attempts.key_lookup import external_id_for, find_run
+from synod.metadata.attempts.records import read_attempts
+from synod.metadata.attempts.starter import AttemptStarter, bind_header, bind_run
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, AttemptNotStarted, RunLost
+from synod.metadata.lifecycle.records import Attempt, Begin, Header
+from synod.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
 
 PREVIOUS_ID_TAG: Final = "synod.previous_id"
 """The id that a run had before a restore lost it."""

@@ -7,15 +7,15 @@ from collections.abc import AsyncIterator, Callable, Collection
 from itertools import pairwise
 from typing import NamedTuple
 
-from replica.metadata.attempts.beginnings import add_points, write_beginning
-from replica.metadata.attempts.forks import read_link
-from replica.metadata.attempts.history import RunHistory, sort_entries
-from replica.metadata.attempts.records import cut_steps
-from replica.metadata.backend import Backend
-from replica.metadata.metrics.archive import PointArchive
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import Point
+from synod.metadata.attempts.beginnings import add_points, write_beginning
+from synod.metadata.attempts.forks import read_link
+from synod.metadata.attempts.history import RunHistory, sort_entries
+from synod.metadata.attempts.records import cut_steps
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.archive import PointArchive
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.model import Point
 
 
 class PointSelection(NamedTuple):

@@ -19,12 +19,12 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from replica.client import Put
-from replica.metadata.attempts.creation import create_run, record_spool
-from replica.metadata.attempts.cut_off import measure_gap
-from replica.metadata.attempts.history import encode_params
-from replica.metadata.attempts.key_lookup import Target, external_id_for, find_run, find_target
-from replica.metadata.attempts.liveness import LeaseWatch
-from replica.metadata.attempts.records import (
+from synod.metadata.attempts.creation import create_run, record_spool
+from synod.metadata.attempts.cut_off import measure_gap
+from synod.metadata.attempts.history import encode_params
+from synod.metadata.attempts.key_lookup import Target, external_id_for, find_run, find_target
+from synod.metadata.attempts.liveness import LeaseWatch
+from synod.metadata.attempts.records import (
     NO_FENCE,
     SUPERSEDED,
     Outcome,
@@ -37,13 +37,13 @@ from replica.metadata.attempts.records import (
     read_attempts,
     with_creator,
 )
-from replica.metadata.attempts.resume import GUEST_ADVICE, ResumedRun, next_step, resume_run
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, NotFound, RunLost
-from replica.metadata.lifecycle.records import KEY_TAG, Begin, Fork, Header
-from replica.metadata.lifecycle.states import read_run, require_fence
-from replica.metadata.metrics.guard import write_fenced
-from replica.metadata.model import (
+from synod.metadata.attempts.resume import GUEST_ADVICE, ResumedRun, next_step, resume_run
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, NotFound, RunLost
+from synod.metadata.lifecycle.records import KEY_TAG, Begin, Fork, Header
+from synod.metadata.lifecycle.states import read_run, require_fence
+from synod.metadata.metrics.guard import write_fenced
+from synod.metadata.model import (
     COMPLETE,
     FAILED,
     PURGED,
@@ -53,10 +53,10 @@ from replica.metadata.model import (
     Execution,
     late_attempt,
 )
-from replica.metadata.objects import staging
-from replica.metadata.objects.params import read_params
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects import staging
+from synod.metadata.objects.params import read_params
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.transaction import TransactionBuilder
 
 UNFINISHED: Final = "the run was resumed before this attempt had ended"
 

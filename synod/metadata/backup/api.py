@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from replica.metadata.arguments import as_int, as_tuple
-from replica.metadata.errors import logger
-from replica.metadata.maintenance import Location, to_root
-from replica.metadata.storage.artifact_root import describe_overridden_root
-from replica.metadata.store import AsyncMetadata
+from synod.metadata.arguments import as_int, as_tuple
+from synod.metadata.errors import logger
+from synod.metadata.maintenance import Location, to_root
+from synod.metadata.storage.artifact_root import describe_overridden_root
+from synod.metadata.store import AsyncMetadata
 
 if TYPE_CHECKING:
-    from replica.metadata.backup.creation import BackupReport
-    from replica.metadata.backup.restoration import RestoreReport
+    from synod.metadata.backup.creation import BackupReport
+    from synod.metadata.backup.restoration import RestoreReport
 
 
 async def backup(
@@ -45,9 +45,9 @@ async def backup(
     Raises:
         ContentError: the backup cannot be written. Its earlier snapshots are unchanged.
     """
-    from replica.metadata.backup.creation import SnapshotWriter
-    from replica.metadata.backup.repository import Repository
-    from replica.metadata.backup.scrubbing import SCRUB_BYTES
+    from synod.metadata.backup.creation import SnapshotWriter
+    from synod.metadata.backup.repository import Repository
+    from synod.metadata.backup.scrubbing import SCRUB_BYTES
 
     limit = SCRUB_BYTES if scrub_bytes is None else as_int(scrub_bytes, "scrub_bytes", least=0)
     root, options = await self.backend.db.artifact_root.locate(artifacts and to_root(artifacts), storage_options)
@@ -90,9 +90,9 @@ async def restore(
         ContentError: the backup's metadata is missing or damaged, or the root cannot be written. Nothing was added.
         NotFound: the snapshot has no such run, experiment or model. Nothing was added.
     """
-    from replica.metadata.backup.repository import Repository
-    from replica.metadata.backup.restoration import SnapshotRestorer
-    from replica.metadata.transfer.selection import Selection
+    from synod.metadata.backup.repository import Repository
+    from synod.metadata.backup.restoration import SnapshotRestorer
+    from synod.metadata.transfer.selection import Selection
 
     repository = source if isinstance(source, Repository) else Repository(source, storage_options)
     root = await self.backend.db.artifact_root.direct_root(artifacts and to_root(artifacts), storage_options)

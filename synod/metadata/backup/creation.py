@@ -12,9 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter
-from replica.metadata.assets.stored_files import (
+from synod.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.metadata.assets.stored_files import (
     StorageOptions,
     StoredFile,
     hash_file,
@@ -26,7 +26,7 @@ from replica.metadata.assets.stored_files import (
     require_inside,
     stat,
 )
-from replica.metadata.backup.owners import (
+from synod.metadata.backup.owners import (
     ForeignFileFinder,
     Gap,
     Listing,
@@ -35,18 +35,18 @@ from replica.metadata.backup.owners import (
     read_owners,
     read_pinned_owners,
 )
-from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
-from replica.metadata.backup.saved_views import read_views
-from replica.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport
-from replica.metadata.backup.trace_files import TraceFileSaver
-from replica.metadata.batching import map_concurrently
-from replica.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
-from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.file_paths import hash_path, is_pinned, parse_path
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer.exporter import export_revision
-from replica.metadata.transfer.files import write_lines
+from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
+from synod.metadata.backup.saved_views import read_views
+from synod.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport
+from synod.metadata.backup.trace_files import TraceFileSaver
+from synod.metadata.batching import map_concurrently
+from synod.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
+from synod.metadata.space.released import read_deleted
+from synod.metadata.storage.file_paths import hash_path, is_pinned, parse_path
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import open_traces
+from synod.metadata.transfer.exporter import export_revision
+from synod.metadata.transfer.files import write_lines
 
 ENTRY_FILES_MAX: Final = 1000
 """A directory with more files takes several lines of the catalog."""

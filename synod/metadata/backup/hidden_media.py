@@ -6,15 +6,15 @@ from collections.abc import Container
 from functools import partial
 from typing import NamedTuple
 
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.media import read_hidden_media, read_media, write_hidden_media
-from replica.metadata.backend import Backend
-from replica.metadata.backup.placement import FilePlacement
-from replica.metadata.model import FILE_TYPE, Artifact
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.attempts import to_stored
-from replica.metadata.transfer.planner import ImportPlanner
-from replica.metadata.transfer.records import ObjectRecord, unescape_floats
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.attempts.media import read_hidden_media, read_media, write_hidden_media
+from synod.metadata.backend import Backend
+from synod.metadata.backup.placement import FilePlacement
+from synod.metadata.model import FILE_TYPE, Artifact
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.attempts import to_stored
+from synod.metadata.transfer.planner import ImportPlanner
+from synod.metadata.transfer.records import ObjectRecord, unescape_floats
 
 
 class _Missing(NamedTuple):

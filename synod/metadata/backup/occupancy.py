@@ -11,14 +11,14 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from replica.datasets.content.errors import ContentError
-from replica.metadata.assets.file_tree import is_within
-from replica.metadata.assets.stored_files import StorageOptions, list_stored_files, path_in
-from replica.metadata.backend import Backend
-from replica.metadata.model import FILE_TYPE, Artifact
-from replica.metadata.objects.file_registry import lists_files
-from replica.metadata.storage.file_paths import enclosing_paths, parse_path
-from replica.metadata.storage.keys import trailing_id
+from synod.datasets.content.errors import ContentError
+from synod.metadata.assets.file_tree import is_within
+from synod.metadata.assets.stored_files import StorageOptions, list_stored_files, path_in
+from synod.metadata.backend import Backend
+from synod.metadata.model import FILE_TYPE, Artifact
+from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.storage.file_paths import enclosing_paths, parse_path
+from synod.metadata.storage.keys import trailing_id
 
 
 class Occupants:

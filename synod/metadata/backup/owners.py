@@ -14,19 +14,19 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.assets.mounted_versions import with_optional_directory
-from replica.metadata.assets.stored_files import StoredFile, find_root, path_in
-from replica.metadata.attempts.media import read_hidden_files
-from replica.metadata.batching import map_concurrently
-from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.discovery import find_prefixes
-from replica.metadata.storage.file_paths import STORES, FilePath, parse_path, pinned_root, prefix_tag, to_location
-from replica.metadata.storage.keys import Keys
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.uploads.locations import Locations
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.mounted_versions import with_optional_directory
+from synod.metadata.assets.stored_files import StoredFile, find_root, path_in
+from synod.metadata.attempts.media import read_hidden_files
+from synod.metadata.batching import map_concurrently
+from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.storage.file_paths import STORES, FilePath, parse_path, pinned_root, prefix_tag, to_location
+from synod.metadata.storage.keys import Keys
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.uploads.locations import Locations
 
 BATCH_OWNERS_MAX: Final = 5000
 

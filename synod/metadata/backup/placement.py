@@ -13,16 +13,16 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.storage.listing import check_name
-from replica.datasets.content.storage.sources import default_location
-from replica.metadata.assets.stored_files import StorageOptions, path_in, uri_in
-from replica.metadata.backup.occupancy import Occupancy
-from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
-from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
-from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.lifecycle.run_directories import private_directory
-from replica.metadata.model import (
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.storage.listing import check_name
+from synod.datasets.content.storage.sources import default_location
+from synod.metadata.assets.stored_files import StorageOptions, path_in, uri_in
+from synod.metadata.backup.occupancy import Occupancy
+from synod.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
+from synod.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
+from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.lifecycle.run_directories import private_directory
+from synod.metadata.model import (
     ARTIFACT_URI,
     DETAILS_PROPERTY,
     EXPERIMENT,
@@ -32,8 +32,8 @@ from replica.metadata.model import (
     Artifact,
     Execution,
 )
-from replica.metadata.relocation import map_custom_uris
-from replica.metadata.storage.file_paths import (
+from synod.metadata.relocation import map_custom_uris
+from synod.metadata.storage.file_paths import (
     PINNED,
     STORES,
     FilePath,
@@ -43,10 +43,10 @@ from replica.metadata.storage.file_paths import (
     to_location,
     upload_directory,
 )
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.plan import is_mlflow_upload, label_of, mlflow_run_id
-from replica.metadata.transfer.records import ObjectRecord
-from replica.metadata.uploads.locations import Locations, proxied_path, proxied_uri
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.plan import is_mlflow_upload, label_of, mlflow_run_id
+from synod.metadata.transfer.records import ObjectRecord
+from synod.metadata.uploads.locations import Locations, proxied_path, proxied_uri
 
 
 class Copy(NamedTuple):

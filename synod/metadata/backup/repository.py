@@ -3,7 +3,7 @@
 - ``blobs/XX/SHA256`` is a file, or a gzipped part of a stream of JSON lines. Streams are cut at lines that their
   content selects, so consecutive snapshots share most parts.
 - ``snapshots/NUMBER-TIME-ORIGIN.json`` is a `Snapshot`. It is written last, so an interrupted backup leaves only blobs.
-- ``scrub/`` has what `replica.metadata.backup.scrubbing` knows about the blobs.
+- ``scrub/`` has what `synod.metadata.backup.scrubbing` knows about the blobs.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.datasets.content.errors import Changed, ContentError, NoData, Unavailable
-from replica.datasets.content.manifest import File
-from replica.datasets.content.publishing.digests import ProgressMeter
-from replica.datasets.content.publishing.file_store import store_file, write_chunks, write_errors
-from replica.datasets.content.storage.listing import list_files
-from replica.datasets.content.storage.remote import remove_file, write_bytes
-from replica.datasets.content.storage.sources import Source, is_web
 from replica.files.atomic_files import flush_directory
 from replica.files.scratch_files import scratch_file
-from replica.metadata.arguments import as_text, path_to_text
-from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import ProtectionRule
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.file_paths import to_location
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.storage.saved_views import SavedView
+from synod.datasets.content.errors import Changed, ContentError, NoData, Unavailable
+from synod.datasets.content.manifest import File
+from synod.datasets.content.publishing.digests import ProgressMeter
+from synod.datasets.content.publishing.file_store import store_file, write_chunks, write_errors
+from synod.datasets.content.storage.listing import list_files
+from synod.datasets.content.storage.remote import remove_file, write_bytes
+from synod.datasets.content.storage.sources import Source, is_web
+from synod.metadata.arguments import as_text, path_to_text
+from synod.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import ProtectionRule
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.file_paths import to_location
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.saved_views import SavedView
 
 T = TypeVar("T")
 

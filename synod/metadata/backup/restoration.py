@@ -11,33 +11,33 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content.errors import Changed, NoData
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter
-from replica.datasets.content.storage.listing import check_name
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
-from replica.metadata.backup.hidden_media import HiddenMediaRestorer
-from replica.metadata.backup.placement import Copy, FilePlacement
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
-from replica.metadata.backup.revival import Reviver
-from replica.metadata.backup.saved_views import restore_views
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.identifiers import is_external_run_id
-from replica.metadata.model import AnyObject, now_ms
-from replica.metadata.objects.file_registry import Release
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.file_paths import is_pinned, parse_path
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import TraceStore
-from replica.metadata.transfer import records
-from replica.metadata.transfer.importer import Importer, import_target
-from replica.metadata.transfer.matching import uid_of
-from replica.metadata.transfer.plan import ImportPlan
-from replica.metadata.transfer.records import End, Header, ObjectRecord, Record
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.selection import EVERYTHING, Selection
-from replica.metadata.transfer.staging import StagedRecords
+from synod.datasets.content.errors import Changed, NoData
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.datasets.content.storage.listing import check_name
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
+from synod.metadata.backup.hidden_media import HiddenMediaRestorer
+from synod.metadata.backup.placement import Copy, FilePlacement
+from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
+from synod.metadata.backup.revival import Reviver
+from synod.metadata.backup.saved_views import restore_views
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.identifiers import is_external_run_id
+from synod.metadata.model import AnyObject, now_ms
+from synod.metadata.objects.file_registry import Release
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.file_paths import is_pinned, parse_path
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import TraceStore
+from synod.metadata.transfer import records
+from synod.metadata.transfer.importer import Importer, import_target
+from synod.metadata.transfer.matching import uid_of
+from synod.metadata.transfer.plan import ImportPlan
+from synod.metadata.transfer.records import End, Header, ObjectRecord, Record
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.selection import EVERYTHING, Selection
+from synod.metadata.transfer.staging import StagedRecords
 
 BATCH_OBJECTS: Final = 256
 BATCH_REGISTRATIONS: Final = 16

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from replica.metadata.assets.renaming import RETIRED, restored_name, retired_name
-from replica.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.legacy import guess_purge_causes
-from replica.metadata.model import (
+from synod.metadata.assets.renaming import RETIRED, restored_name, retired_name
+from synod.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.legacy import guess_purge_causes
+from synod.metadata.model import (
     ARCHIVED,
     MODEL_STAGE_TAG,
     PUBLISHED,
@@ -22,13 +22,13 @@ from replica.metadata.model import (
     Asset,
     asset_name_of,
 )
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.objects import Relocate
-from replica.metadata.transfer.planner import ImportPlanner
-from replica.metadata.transfer.records import ObjectRecord, unescape_floats
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.objects import Relocate
+from synod.metadata.transfer.planner import ImportPlanner
+from synod.metadata.transfer.records import ObjectRecord, unescape_floats
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.staging import StagedRecords
 
 
 class Reviver:

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
-from replica.metadata.model import SERIAL_BITS
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.plan import ImportPlan
-from replica.metadata.transfer.report import ImportReport
+from synod.metadata.model import SERIAL_BITS
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.plan import ImportPlan
+from synod.metadata.transfer.report import ImportReport
 
 KIND: Final = "saved views"
 

@@ -21,8 +21,8 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.content.errors import ContentError, NoData
-from replica.metadata.backup.repository import Repository, has_content
+from synod.datasets.content.errors import ContentError, NoData
+from synod.metadata.backup.repository import Repository, has_content
 
 SCRUB_BYTES: Final = 1 << 30
 """What one backup reads for this by default."""

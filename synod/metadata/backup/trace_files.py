@@ -7,16 +7,16 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from replica.datasets.content.errors import ContentError, WriteFailed
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads
-from replica.metadata.backup.owners import Gap
-from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile
-from replica.metadata.storage.file_paths import hash_path
-from replica.metadata.storage.file_storage import StoredFile
-from replica.metadata.traces.records import decode_record
-from replica.metadata.traces.store import TraceStore
+from synod.datasets.content.errors import ContentError, WriteFailed
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads
+from synod.metadata.backup.owners import Gap
+from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile
+from synod.metadata.storage.file_paths import hash_path
+from synod.metadata.storage.file_storage import StoredFile
+from synod.metadata.traces.records import decode_record
+from synod.metadata.traces.store import TraceStore
 
 TRACES: Final = "traces"
 """Takes the place of an object's id in the catalog."""

@@ -1,4 +1,4 @@
-"""Example: digits, from raw data to production. ``python -m replica.metadata.examples.digits ENDPOINTS [--dot]``
+"""Example: digits, from raw data to production. ``python -m synod.metadata.examples.digits ENDPOINTS [--dot]``
 
 It uses scikit-learn's 1797 images of 8 × 8 pixels, and follows the steps of a typical project:
 
@@ -19,8 +19,8 @@ from typing import Any
 
 from replica.client import connect
 from replica.extras import extra
-from replica.metadata import Artifact, Lineage, Metadata, NotFound
-from replica.metadata.rendering.graphs import dot, tree
+from synod.metadata import Artifact, Lineage, Metadata, NotFound
+from synod.metadata.rendering.graphs import dot, tree
 
 with extra("examples"):
     import numpy as np
@@ -114,7 +114,7 @@ def project(md: Metadata) -> Lineage:
 def main(arguments: list[str]) -> int:
     """Run the example and return the exit status."""
     if not 1 <= len(arguments) <= 2:
-        sys.stderr.write("usage: python -m replica.metadata.examples.digits ENDPOINTS [--dot]\n")
+        sys.stderr.write("usage: python -m synod.metadata.examples.digits ENDPOINTS [--dot]\n")
         return 2
     with connect(arguments[0]) as store:
         md = Metadata(store)

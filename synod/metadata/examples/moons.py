@@ -1,4 +1,4 @@
-"""Example: track small networks that classify the two-moons data set. ``python -m replica.metadata.examples.moons URL``
+"""Example: track small networks that classify the two-moons data set. ``python -m synod.metadata.examples.moons URL``
 
 A first look at the metadata store, in plain Python. It publishes a data set, trains several networks as runs with
 metric curves, and points ``moons-production`` at the best. One run diverges and fails. `synod demo metadata` runs this
@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from replica.client import connect
-from replica.metadata import Artifact, Metadata, NotFound
+from synod.metadata import Artifact, Metadata, NotFound
 
 PRODUCTION: Final = "moons-production"
 POINTS: Final = 200

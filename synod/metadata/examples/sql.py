@@ -18,12 +18,12 @@ from typing import Any, Final
 import numpy as np
 
 from replica.client import connect
-from replica.datasets.inspection import Findings, Hypotheses, Model, Records, frequent_ngrams, inspect, rules, words
-from replica.datasets.inspection.examples.grammar import RULES, START, lark_grammar, queries
-from replica.datasets.inspection.examples.network import Network, train
-from replica.datasets.inspection.records import digest
-from replica.metadata import Metadata
-from replica.metadata.rendering.graphs import tree
+from synod.datasets.inspection import Findings, Hypotheses, Model, Records, frequent_ngrams, inspect, rules, words
+from synod.datasets.inspection.examples.grammar import RULES, START, lark_grammar, queries
+from synod.datasets.inspection.examples.network import Network, train
+from synod.datasets.inspection.records import digest
+from synod.metadata import Metadata
+from synod.metadata.rendering.graphs import tree
 
 WORDS: Final = ("SELECT", "FROM", "WHERE", "AND", "OR", "ORDER", "BY", "DESC", "LIMIT", "MAX", "COUNT", "AVG")
 HYPOTHESES: Final = 100
@@ -74,7 +74,7 @@ def project(
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the example."""
-    parser = argparse.ArgumentParser(prog="python -m replica.metadata.examples.sql", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m synod.metadata.examples.sql", description=__doc__)
     parser.add_argument("--records", type=int, default=5000)
     parser.add_argument("--units", type=int, default=128)
     parser.add_argument("--steps", type=int, default=300, help="number of training batches")

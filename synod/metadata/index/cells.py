@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.index.changes import ChangeSet
-from replica.metadata.index.definitions import Aspect, Cell, Entry, Projection
-from replica.metadata.index.ranks import rank_of
-from replica.metadata.index.sql import IndexLost, Parameters, insert_rows, scalar, to_json
+from synod.metadata.index.changes import ChangeSet
+from synod.metadata.index.definitions import Aspect, Cell, Entry, Projection
+from synod.metadata.index.ranks import rank_of
+from synod.metadata.index.sql import IndexLost, Parameters, insert_rows, scalar, to_json
 
 PROJECTIONS_MAX: Final = 256
 """Of one partition. Beyond that, the least recently used are deleted, except those of the current search."""

@@ -7,11 +7,11 @@ import sqlite3
 import msgspec
 
 from replica.kv.operations import WatchBatch
-from replica.metadata.index import topics
-from replica.metadata.index.definitions import Aspect, Key
-from replica.metadata.index.sql import insert_rows, scalar
-from replica.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id, type_number
-from replica.metadata.storage.trace_keys import TraceKeys
+from synod.metadata.index import topics
+from synod.metadata.index.definitions import Aspect, Key
+from synod.metadata.index.sql import insert_rows, scalar
+from synod.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id, type_number
+from synod.metadata.storage.trace_keys import TraceKeys
 
 _KEEP_LATEST = "ON CONFLICT (entry, aspect) DO UPDATE SET revision = max(revision, excluded.revision)"
 

@@ -15,15 +15,15 @@ from typing import Final, NamedTuple, TypeVar
 
 from replica.client.errors import SynodError, Unavailable
 from replica.client.transport.background import spawn_background
-from replica.metadata.index.definitions import Partition, Projection
-from replica.metadata.index.feed import Feed, Statistics
-from replica.metadata.index.locks import LockTable, ViewLock, ViewOutdated
-from replica.metadata.index.partitions import SCRATCH, drop, drop_scratch, sizes_of, update_members
-from replica.metadata.index.sql import CACHE_BYTES, IndexLost, SqlFile, scalar, used_bytes
-from replica.metadata.index.throttle import THROTTLE
-from replica.metadata.index.view import View
-from replica.metadata.storage.caches import StoreCaches
-from replica.metadata.storage.database import Database
+from synod.metadata.index.definitions import Partition, Projection
+from synod.metadata.index.feed import Feed, Statistics
+from synod.metadata.index.locks import LockTable, ViewLock, ViewOutdated
+from synod.metadata.index.partitions import SCRATCH, drop, drop_scratch, sizes_of, update_members
+from synod.metadata.index.sql import CACHE_BYTES, IndexLost, SqlFile, scalar, used_bytes
+from synod.metadata.index.throttle import THROTTLE
+from synod.metadata.index.view import View
+from synod.metadata.storage.caches import StoreCaches
+from synod.metadata.storage.database import Database
 
 T = TypeVar("T")
 

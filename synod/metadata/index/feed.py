@@ -17,10 +17,10 @@ from replica.client import Get, KeyValue, Range
 from replica.client.errors import Compacted, FutureRevision, SynodError, Unsupported
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Got, WatchBatch, prefix_end
-from replica.metadata.errors import StaleRevision
-from replica.metadata.index.changes import ChangeParser, ChangeSet
-from replica.metadata.index.sql import IndexLost, SqlFile, scalar
-from replica.metadata.storage.database import Database
+from synod.metadata.errors import StaleRevision
+from synod.metadata.index.changes import ChangeParser, ChangeSet
+from synod.metadata.index.sql import IndexLost, SqlFile, scalar
+from synod.metadata.storage.database import Database
 
 REOPEN_AFTER_S: Final = 0.05
 """A reopened watch that reports nothing for so long is reopened again, at doubling intervals: its replica may lag."""

@@ -6,10 +6,10 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from replica.metadata.index.cells import id_of, listed, select_entries
-from replica.metadata.index.definitions import Entry, Projection
-from replica.metadata.index.ranks import UNORDERED, Rank, RankRange
-from replica.metadata.index.sql import VARIABLES_MAX, scalar
+from synod.metadata.index.cells import id_of, listed, select_entries
+from synod.metadata.index.definitions import Entry, Projection
+from synod.metadata.index.ranks import UNORDERED, Rank, RankRange
+from synod.metadata.index.sql import VARIABLES_MAX, scalar
 
 Bound: TypeAlias = tuple[Projection, Sequence[RankRange]]
 """Every match has its rank in one of these ranges."""

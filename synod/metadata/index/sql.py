@@ -23,7 +23,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.index.schema import FORMAT, SCHEMA
+from synod.metadata.index.schema import FORMAT, SCHEMA
 
 T = TypeVar("T")
 

@@ -9,15 +9,15 @@ from functools import partial
 from itertools import compress
 from typing import Any, Final, TypeVar
 
-from replica.metadata.batching import batched
-from replica.metadata.index.cells import CellTable, id_of, listed, select_entries
-from replica.metadata.index.changes import ChangeSet
-from replica.metadata.index.definitions import Aspect, Entry, Key, Projection
-from replica.metadata.index.locks import ViewLock
-from replica.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_of
-from replica.metadata.index.scans import Bound, RankScan, select_bounds
-from replica.metadata.index.sql import SqlFile, scalar, to_json
-from replica.metadata.index.throttle import THROTTLE
+from synod.metadata.batching import batched
+from synod.metadata.index.cells import CellTable, id_of, listed, select_entries
+from synod.metadata.index.changes import ChangeSet
+from synod.metadata.index.definitions import Aspect, Entry, Key, Projection
+from synod.metadata.index.locks import ViewLock
+from synod.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_of
+from synod.metadata.index.scans import Bound, RankScan, select_bounds
+from synod.metadata.index.sql import SqlFile, scalar, to_json
+from synod.metadata.index.throttle import THROTTLE
 
 T = TypeVar("T")
 

@@ -7,5 +7,5 @@ so each rule is written once. The rules are:
 - The process that holds a run's lease decides how it ends. Another client may fail or cancel it, but not complete it.
 - A soft deletion hides what existed at that time. A training that starts or returns later is never hidden (`trash`).
 
-How a run is created, resumed and forked is the subject of `replica.metadata.attempts`, which builds on these rules.
+How a run is created, resumed and forked is the subject of `synod.metadata.attempts`, which builds on these rules.
 """

@@ -6,15 +6,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import WrongState
-from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import ensure_experiment, read_experiment, write_membership
-from replica.metadata.lifecycle.states import read_run
-from replica.metadata.model import ARTIFACT_URI, EXPERIMENT, is_deleted
-from replica.metadata.properties import validate_name
-from replica.metadata.storage.keys import EdgeCode, trailing_id
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.backend import Backend
+from synod.metadata.errors import WrongState
+from synod.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from synod.metadata.lifecycle.experiments import ensure_experiment, read_experiment, write_membership
+from synod.metadata.lifecycle.states import read_run
+from synod.metadata.model import ARTIFACT_URI, EXPERIMENT, is_deleted
+from synod.metadata.properties import validate_name
+from synod.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.storage.transaction import TransactionBuilder
 
 ANCESTORS_MAX: Final = 30
 """A run with more ancestors gets no edge to its parent, because the check for a cycle reads them all."""

@@ -7,15 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, Execution
-from replica.metadata.objects.past_reader import earlier_states
-from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from synod.metadata.model import EXPERIMENT, SERIAL_BITS, Context, Execution
+from synod.metadata.objects.past_reader import earlier_states
+from synod.metadata.objects.writer import new_object
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.keys import EdgeCode, trailing_id, type_number
+from synod.metadata.storage.transaction import TransactionBuilder
 
 _decode_names: Final = msgspec.msgpack.Decoder(list[str]).decode
 

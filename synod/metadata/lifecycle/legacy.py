@@ -9,22 +9,22 @@ from typing import Final
 import msgspec
 
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.promotion_log import decode_promotion
-from replica.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
-from replica.metadata.backend import Backend
-from replica.metadata.model import (
+from replica.text.asset_names import split_name
+from synod.metadata.assets.promotion_log import decode_promotion
+from synod.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
+from synod.metadata.backend import Backend
+from synod.metadata.model import (
     LOGGED_PROPERTY,
     AnyObject,
     Artifact,
     late_attempt,
 )
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.storage.audit import AuditLog
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.identity import is_same_object
-from replica.metadata.storage.keys import ALIAS, type_number
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.text.asset_names import split_name
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.storage.audit import AuditLog
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.identity import is_same_object
+from synod.metadata.storage.keys import ALIAS, type_number
+from synod.metadata.storage.transaction import TransactionBuilder
 
 _STAGE_ACTIONS: Final = frozenset({"tag", "transition model version"})
 

@@ -7,15 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, UnitTooLarge
-from replica.metadata.lifecycle.records import OutputSpec
-from replica.metadata.model import Artifact, TypeDef
-from replica.metadata.objects import staging
-from replica.metadata.objects.writer import new_object
-from replica.metadata.properties import validate_json
-from replica.metadata.storage.codec import encode, encode_object, index_entries
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, UnitTooLarge
+from synod.metadata.lifecycle.records import OutputSpec
+from synod.metadata.model import Artifact, TypeDef
+from synod.metadata.objects import staging
+from synod.metadata.objects.writer import new_object
+from synod.metadata.properties import validate_json
+from synod.metadata.storage.codec import encode, encode_object, index_entries
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 OUTPUTS_MAX: Final = 200
 

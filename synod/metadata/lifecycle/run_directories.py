@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from replica.metadata.backend import Backend
-from replica.metadata.identifiers import PROXY, is_external_run_id
-from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.lifecycle.records import KEY_TAG
-from replica.metadata.model import RUN_TYPE, Execution
-from replica.metadata.storage.file_paths import STORES, hash_path
+from synod.metadata.backend import Backend
+from synod.metadata.identifiers import PROXY, is_external_run_id
+from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.lifecycle.records import KEY_TAG
+from synod.metadata.model import RUN_TYPE, Execution
+from synod.metadata.storage.file_paths import STORES, hash_path
 
 
 class RunDirectory(NamedTuple):

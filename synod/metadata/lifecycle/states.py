@@ -6,11 +6,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, RunLost, resumed_elsewhere
-from replica.metadata.lifecycle.records import End, Header
-from replica.metadata.lifecycle.trash import revive
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue, RunLost, resumed_elsewhere
+from synod.metadata.lifecycle.records import End, Header
+from synod.metadata.lifecycle.trash import revive
+from synod.metadata.model import (
     COMPLETE,
     DELETED_PROPERTY,
     END_TIME,
@@ -23,10 +23,10 @@ from replica.metadata.model import (
     is_deleted,
     now_ms,
 )
-from replica.metadata.objects.writer import updated_object
-from replica.metadata.properties import merge_properties
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.writer import updated_object
+from synod.metadata.properties import merge_properties
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.transaction import TransactionBuilder
 
 UNLEASED: Final = -1
 """In place of a lease: the liveness key never expires, because MLflow's clients send no heartbeat."""

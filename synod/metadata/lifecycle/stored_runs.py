@@ -10,17 +10,17 @@ from contextlib import suppress
 from typing import Any
 
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.metadata.arguments import id_of, storable_text
-from replica.metadata.assets.ordering import sort_outputs
-from replica.metadata.backend import Backend
-from replica.metadata.errors import WrongState
-from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX
-from replica.metadata.lifecycle.states import end_run
-from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Execution, Ref
-from replica.metadata.objects.params import read_params
-from replica.metadata.objects.staging import roll_back_dead
-from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.text.output import natural_key
+from synod.metadata.arguments import id_of, storable_text
+from synod.metadata.assets.ordering import sort_outputs
+from synod.metadata.backend import Backend
+from synod.metadata.errors import WrongState
+from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX
+from synod.metadata.lifecycle.states import end_run
+from synod.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Execution, Ref
+from synod.metadata.objects.params import read_params
+from synod.metadata.objects.staging import roll_back_dead
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 
 class StoredRuns:

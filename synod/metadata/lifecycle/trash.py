@@ -12,10 +12,10 @@ from typing import Final, Literal, TypeAlias, TypeVar, get_args
 
 from msgspec.structs import replace
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import read_contexts, read_experiment, read_experiments_of_all
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.lifecycle.experiments import read_contexts, read_experiment, read_experiments_of_all
+from synod.metadata.model import (
     DEFAULT_EXPERIMENT,
     DELETED_PROPERTY,
     DELETION_CAUSE_PROPERTY,
@@ -25,12 +25,12 @@ from replica.metadata.model import (
     is_deleted,
     now_ms,
 )
-from replica.metadata.objects.past_reader import earlier_states
-from replica.metadata.properties import merge_properties
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import EdgeCode, type_number
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.past_reader import earlier_states
+from synod.metadata.properties import merge_properties
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import reclaiming
+from synod.metadata.storage.keys import EdgeCode, type_number
+from synod.metadata.storage.transaction import TransactionBuilder
 
 T = TypeVar("T", Execution, Context)
 

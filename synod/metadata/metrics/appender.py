@@ -19,17 +19,17 @@ from cachetools import LRUCache
 from replica.client import Compare, Put
 from replica.client.errors import MaybeCommitted
 from replica.kv.operations import Add, Added, Ranged, Simple, Transacted
-from replica.metadata.metrics.chunks import METRIC_OPERATIONS, MLFLOW_METRIC_OPERATIONS, ChunkStore, pack_chunks
-from replica.metadata.metrics.distinct import DistinctRows
-from replica.metadata.metrics.guard import Fence, OwnerGuard
-from replica.metadata.metrics.merger import Merger
-from replica.metadata.metrics.rows import RowWriter, Series, pack_rows
-from replica.metadata.metrics.series import SeriesReader
-from replica.metadata.metrics.summaries import SummaryStore, point_order
-from replica.metadata.metrics.sweeper import Sweeper
-from replica.metadata.model import Object, Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.metrics.chunks import METRIC_OPERATIONS, MLFLOW_METRIC_OPERATIONS, ChunkStore, pack_chunks
+from synod.metadata.metrics.distinct import DistinctRows
+from synod.metadata.metrics.guard import Fence, OwnerGuard
+from synod.metadata.metrics.merger import Merger
+from synod.metadata.metrics.rows import RowWriter, Series, pack_rows
+from synod.metadata.metrics.series import SeriesReader
+from synod.metadata.metrics.summaries import SummaryStore, point_order
+from synod.metadata.metrics.sweeper import Sweeper
+from synod.metadata.model import Object, Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.transaction import TransactionBuilder
 
 ROWS_MAX: Final = 3
 """Rows in one transaction of `Appender.append`."""

@@ -18,11 +18,11 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.batching import batched
-from replica.metadata.metrics.columns import COLUMN_POINTS, decode_column, encode_column
-from replica.metadata.metrics.rows import Series
-from replica.metadata.model import Point
-from replica.metadata.storage.codec import encode
+from synod.metadata.batching import batched
+from synod.metadata.metrics.columns import COLUMN_POINTS, decode_column, encode_column
+from synod.metadata.metrics.rows import Series
+from synod.metadata.model import Point
+from synod.metadata.storage.codec import encode
 
 BLOCK_BYTES: Final = 256 << 10
 

@@ -9,16 +9,16 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.metrics.chunks import ChunkStore, decode_chunk
-from replica.metadata.metrics.columns import by_step, decode_column
-from replica.metadata.metrics.rows import Tail, TailReader
-from replica.metadata.metrics.series import SeriesReader
-from replica.metadata.metrics.summaries import decode_summary, watermark_of
-from replica.metadata.model import Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import CONVERTED, MERGED_WRITER, trailing_id
-from replica.metadata.storage.point_keys import chunk_name, parse_column
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.metrics.chunks import ChunkStore, decode_chunk
+from synod.metadata.metrics.columns import by_step, decode_column
+from synod.metadata.metrics.rows import Tail, TailReader
+from synod.metadata.metrics.series import SeriesReader
+from synod.metadata.metrics.summaries import decode_summary, watermark_of
+from synod.metadata.model import Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import CONVERTED, MERGED_WRITER, trailing_id
+from synod.metadata.storage.point_keys import chunk_name, parse_column
 
 OBJECTS_AT_ONCE: Final = 32
 

@@ -10,18 +10,18 @@ from collections.abc import Callable, Container, Sequence
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.metrics.chunks import decode_chunk
-from replica.metadata.metrics.columns import decode_column
-from replica.metadata.metrics.envelopes import decode_envelope
-from replica.metadata.metrics.name_lists import list_digest
-from replica.metadata.metrics.rows import Row, RowDecoder, Tail
-from replica.metadata.metrics.summaries import WriterSummary, add_rows, combine, combine_writers, decode_summary
-from replica.metadata.metrics.tail_summaries import TailSummary, decode_tail_summary
-from replica.metadata.model import Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.id_scan import id_batches
-from replica.metadata.storage.keys import CONVERTED, id_range, leading_id
-from replica.metadata.storage.point_keys import parse_column
+from synod.metadata.metrics.chunks import decode_chunk
+from synod.metadata.metrics.columns import decode_column
+from synod.metadata.metrics.envelopes import decode_envelope
+from synod.metadata.metrics.name_lists import list_digest
+from synod.metadata.metrics.rows import Row, RowDecoder, Tail
+from synod.metadata.metrics.summaries import WriterSummary, add_rows, combine, combine_writers, decode_summary
+from synod.metadata.metrics.tail_summaries import TailSummary, decode_tail_summary
+from synod.metadata.model import Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import id_batches
+from synod.metadata.storage.keys import CONVERTED, id_range, leading_id
+from synod.metadata.storage.point_keys import parse_column
 
 
 class _Statistics:

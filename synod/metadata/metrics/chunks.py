@@ -19,12 +19,12 @@ from cachetools import LRUCache
 
 from replica.client import Compare, Delete, KeyValue, Put
 from replica.kv.operations import Transaction, prefix_end
-from replica.metadata.errors import StaleRevision
-from replica.metadata.metrics import columns, envelopes
-from replica.metadata.metrics.guard import OPERATIONS_MAX, Fence, OwnerGuard
-from replica.metadata.metrics.rewrite import Rewrite, run_rewrite
-from replica.metadata.metrics.rows import Series
-from replica.metadata.metrics.summaries import (
+from synod.metadata.errors import StaleRevision
+from synod.metadata.metrics import columns, envelopes
+from synod.metadata.metrics.guard import OPERATIONS_MAX, Fence, OwnerGuard
+from synod.metadata.metrics.rewrite import Rewrite, run_rewrite
+from synod.metadata.metrics.rows import Series
+from synod.metadata.metrics.summaries import (
     WriterSummary,
     add_points,
     dated_summary,
@@ -32,13 +32,13 @@ from replica.metadata.metrics.summaries import (
     point_order,
     replacement_writes,
 )
-from replica.metadata.model import Point
-from replica.metadata.storage import point_keys
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.id_scan import distinct_ids
-from replica.metadata.storage.keys import LAYOUT_3, MLFLOW_WRITER, leading_id
-from replica.metadata.storage.transaction import TransactionBuilder, Write
+from synod.metadata.model import Point
+from synod.metadata.storage import point_keys
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import distinct_ids
+from synod.metadata.storage.keys import LAYOUT_3, MLFLOW_WRITER, leading_id
+from synod.metadata.storage.transaction import TransactionBuilder, Write
 
 WINDOW_STEPS: Final = 4096
 CHUNK_POINTS: Final = 1000

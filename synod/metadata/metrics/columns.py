@@ -16,9 +16,9 @@ from typing import Final
 
 from replica.client import Delete, Put, Range
 from replica.kv.operations import Simple, prefix_end
-from replica.metadata.model import Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.point_keys import Column, column_key, parse_column
+from synod.metadata.model import Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.point_keys import Column, column_key, parse_column
 
 COLUMN_POINTS: Final = 4096
 """The size of a full column. Only truncation changes a full column, or one before it."""

@@ -14,15 +14,15 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.metrics.merger import Merger
-from replica.metadata.metrics.rows import TAIL_WEIGHT, RowWriter, Series
-from replica.metadata.metrics.series import STEP_MAX, SeriesReader
-from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, point_order
-from replica.metadata.model import Point
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MLFLOW_WRITER
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.metrics.merger import Merger
+from synod.metadata.metrics.rows import TAIL_WEIGHT, RowWriter, Series
+from synod.metadata.metrics.series import STEP_MAX, SeriesReader
+from synod.metadata.metrics.summaries import SummaryStore, WriterSummary, point_order
+from synod.metadata.model import Point
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import MLFLOW_WRITER
+from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OPERATIONS: Final = 5
 """For all metrics of a batch: the cursor's condition and write, the tail counter, and up to two rows."""

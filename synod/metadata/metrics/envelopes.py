@@ -17,11 +17,11 @@ import msgspec
 
 from replica.client import KeyValue, Put
 from replica.kv.operations import Simple, prefix_end
-from replica.metadata.metrics import columns
-from replica.metadata.model import Point
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.point_keys import column_bound, parse_column
+from synod.metadata.metrics import columns
+from synod.metadata.model import Point
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.point_keys import column_bound, parse_column
 
 BUCKETS_MAX: Final = 1024
 BUCKET_POINTS_MIN: Final = 32

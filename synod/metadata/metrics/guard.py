@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, TypeAlias
 from replica.client import Compare, Get, KeyValue
 from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transacted, Transaction
-from replica.metadata.errors import NotFound, resumed_elsewhere
-from replica.metadata.storage.database import Database
+from synod.metadata.errors import NotFound, resumed_elsewhere
+from synod.metadata.storage.database import Database
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX - 6
 """Operations in one transaction, besides the guard's conditions and reads."""

@@ -21,19 +21,19 @@ import msgspec
 from replica.client import Delete, Put
 from replica.client.errors import Compacted, Conflict
 from replica.kv.operations import Condition, DeleteRange, prefix_end
-from replica.metadata.errors import RunLost
-from replica.metadata.metrics.appender import Appender
-from replica.metadata.metrics.archive import BLOCK_BYTES, Entry, EntryPool, point_key
-from replica.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column, encode_column
-from replica.metadata.metrics.guard import OPERATIONS_MAX, FencingKey, OwnerGuard, write_fenced
-from replica.metadata.metrics.rows import Series
-from replica.metadata.metrics.series import STEP_MAX, SeriesReader
-from replica.metadata.metrics.truncation import PointTruncator
-from replica.metadata.model import Point
-from replica.metadata.storage import archive_keys
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import ATTEMPTS, PAUSE_MAX_S, Database
-from replica.metadata.storage.keys import ArchiveSection
+from synod.metadata.errors import RunLost
+from synod.metadata.metrics.appender import Appender
+from synod.metadata.metrics.archive import BLOCK_BYTES, Entry, EntryPool, point_key
+from synod.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column, encode_column
+from synod.metadata.metrics.guard import OPERATIONS_MAX, FencingKey, OwnerGuard, write_fenced
+from synod.metadata.metrics.rows import Series
+from synod.metadata.metrics.series import STEP_MAX, SeriesReader
+from synod.metadata.metrics.truncation import PointTruncator
+from synod.metadata.model import Point
+from synod.metadata.storage import archive_keys
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import ATTEMPTS, PAUSE_MAX_S, Database
+from synod.metadata.storage.keys import ArchiveSection
 
 APPENDED_POINTS_MAX: Final = 100_000
 """Points of several metrics that are collected for one append."""

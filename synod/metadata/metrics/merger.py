@@ -27,20 +27,20 @@ from replica.client.errors import Conflict, SynodError
 from replica.client.ranges import successor
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Add, DeleteRange, Simple, prefix_end
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.metrics import columns, envelopes
-from replica.metadata.metrics.rewrite import WRITES_MAX, Rewrite, run_rewrite
-from replica.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail
-from replica.metadata.metrics.summaries import (
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.metrics import columns, envelopes
+from synod.metadata.metrics.rewrite import WRITES_MAX, Rewrite, run_rewrite
+from synod.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail
+from synod.metadata.metrics.summaries import (
     SummaryStore,
     collect_rows,
     decode_summary,
     replacement_writes,
     watermark_of,
 )
-from replica.metadata.metrics.tail_summaries import summary_weight
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MERGED, MERGED_WRITER, trailing_id
+from synod.metadata.metrics.tail_summaries import summary_weight
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import MERGED, MERGED_WRITER, trailing_id
 
 METRICS_AT_ONCE: Final = 32
 OBJECTS_AT_ONCE: Final = 16

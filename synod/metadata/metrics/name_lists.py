@@ -14,8 +14,8 @@ from typing import Final
 from cachetools import LRUCache
 
 from replica.client import Put
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
 
 REPEATS_MIN: Final = 16
 

@@ -15,21 +15,21 @@ from typing import Annotated, Any, Final, TypeAlias, cast
 import msgspec
 
 from replica.kv.operations import Simple
-from replica.metadata.arguments import as_dict, as_int, as_tuple, id_of
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue, RunLost
-from replica.metadata.metrics.appender import Appender
-from replica.metadata.metrics.chunks import ChunkStore, by_window
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.guard import OwnerGuard
-from replica.metadata.metrics.names import flatten_metric
-from replica.metadata.metrics.rows import Series
-from replica.metadata.metrics.series import STEP_MAX, SeriesReader
-from replica.metadata.metrics.summaries import SummaryStore
-from replica.metadata.model import NAME_BYTES_MAX, Point, Ref
-from replica.metadata.results import Curve, Curves, PackedCurve
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import validate_text
+from synod.metadata.arguments import as_dict, as_int, as_tuple, id_of
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue, RunLost
+from synod.metadata.metrics.appender import Appender
+from synod.metadata.metrics.chunks import ChunkStore, by_window
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.guard import OwnerGuard
+from synod.metadata.metrics.names import flatten_metric
+from synod.metadata.metrics.rows import Series
+from synod.metadata.metrics.series import STEP_MAX, SeriesReader
+from synod.metadata.metrics.summaries import SummaryStore
+from synod.metadata.model import NAME_BYTES_MAX, Point, Ref
+from synod.metadata.results import Curve, Curves, PackedCurve
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import validate_text
 
 CURVES_AT_ONCE: Final = 16
 """Objects or metrics that `curves` reads concurrently."""

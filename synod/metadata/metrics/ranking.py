@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final
 
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import Best
 from replica.text.output import natural_key
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import Best
 
 METRICS_SHOWN: Final = 4
 """Metrics in a table of versions."""

@@ -22,13 +22,13 @@ from cachetools import LRUCache
 from replica.client import KeyValue, Put, Range
 from replica.client.ranges import FEW_KEYS, successor
 from replica.kv.operations import Add, prefix_end
-from replica.metadata.errors import StaleRevision
-from replica.metadata.metrics.columns import byte_planes
-from replica.metadata.metrics.name_lists import RowCompressor, decompress, list_digest
-from replica.metadata.model import Point
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MLFLOW_WRITER, Keys, leading_id, trailing_id
+from synod.metadata.errors import StaleRevision
+from synod.metadata.metrics.columns import byte_planes
+from synod.metadata.metrics.name_lists import RowCompressor, decompress, list_digest
+from synod.metadata.model import Point
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import MLFLOW_WRITER, Keys, leading_id, trailing_id
 
 TAIL_WEIGHT: Final = 16_384
 """The least weight at which a tail is merged: 443 rows of 20 metrics, 964 rows of one point, or 65,536 points."""

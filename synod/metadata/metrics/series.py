@@ -15,15 +15,15 @@ from typing import Final, NamedTuple
 
 from replica.client.ranges import FEW_KEYS
 from replica.kv.operations import prefix_end
-from replica.metadata.metrics.chunks import ChunkStore, first_changed_step
-from replica.metadata.metrics.columns import by_step, decode_column, list_columns, read_columns
-from replica.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
-from replica.metadata.metrics.rows import TailReader
-from replica.metadata.metrics.summaries import watermark_of
-from replica.metadata.model import Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER
-from replica.metadata.storage.point_keys import column_bound
+from synod.metadata.metrics.chunks import ChunkStore, first_changed_step
+from synod.metadata.metrics.columns import by_step, decode_column, list_columns, read_columns
+from synod.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
+from synod.metadata.metrics.rows import TailReader
+from synod.metadata.metrics.summaries import watermark_of
+from synod.metadata.model import Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER
+from synod.metadata.storage.point_keys import column_bound
 
 STEP_MAX: Final = (1 << 48) - 1
 

@@ -7,8 +7,8 @@ import asyncio
 from replica.client import Delete
 from replica.client.ranges import successor
 from replica.kv.operations import DeleteRange, Simple, prefix_end
-from replica.metadata.metrics.summaries import stored_entries
-from replica.metadata.storage.database import Database
+from synod.metadata.metrics.summaries import stored_entries
+from synod.metadata.storage.database import Database
 
 
 class PointSpace:

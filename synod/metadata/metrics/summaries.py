@@ -20,17 +20,17 @@ from typing import Final
 import msgspec
 
 from replica.client import Delete, KeyValue, Put
-from replica.metadata.arguments import as_tuple, id_of
-from replica.metadata.batching import map_concurrently
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.rows import Row, TailReader, points_in
-from replica.metadata.metrics.tail_summaries import TailSummaryStore
-from replica.metadata.model import MetricSummary, Point, Ref
-from replica.metadata.results import Summaries
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MERGED_WRITER, Keys, trailing_id
-from replica.metadata.storage.transaction import Write
+from synod.metadata.arguments import as_tuple, id_of
+from synod.metadata.batching import map_concurrently
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.rows import Row, TailReader, points_in
+from synod.metadata.metrics.tail_summaries import TailSummaryStore
+from synod.metadata.model import MetricSummary, Point, Ref
+from synod.metadata.results import Summaries
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import MERGED_WRITER, Keys, trailing_id
+from synod.metadata.storage.transaction import Write
 
 INDEXED_STATISTICS: Final = ("last", "min", "max")
 

@@ -21,11 +21,11 @@ import msgspec
 from replica.client import Compare, KeyValue, Put, Range
 from replica.client.errors import Conflict, PermissionDenied, Unauthenticated
 from replica.kv.operations import Transacted, Transaction, prefix_end
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.metrics import merger
-from replica.metadata.model import now_ms
-from replica.metadata.storage.database import Database
 from replica.system.platforms import now
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.metrics import merger
+from synod.metadata.model import now_ms
+from synod.metadata.storage.database import Database
 
 IDLE_S: Final = 300.0
 """A run that uploads less often is merged after each upload, which costs about ten times as much as the upload."""

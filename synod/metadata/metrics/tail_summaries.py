@@ -15,11 +15,11 @@ import msgspec
 from cachetools import LRUCache
 
 from replica.client import Compare, KeyValue, Put
-from replica.metadata.metrics.guard import OwnerGuard
-from replica.metadata.metrics.rows import Row, Tail, TailExtent, TailReader
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
+from synod.metadata.metrics.guard import OwnerGuard
+from synod.metadata.metrics.rows import Row, Tail, TailExtent, TailReader
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import trailing_id
 
 S = TypeVar("S")
 

@@ -12,15 +12,15 @@ from functools import partial
 from typing import TypeAlias
 
 from replica.client import Delete
-from replica.metadata.metrics import columns, envelopes
-from replica.metadata.metrics.archive import point_key
-from replica.metadata.metrics.chunks import ChunkStore
-from replica.metadata.metrics.guard import Fence
-from replica.metadata.metrics.merger import Merger
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.points import PointStore
-from replica.metadata.metrics.rewrite import Rewrite, run_rewrite
-from replica.metadata.metrics.summaries import (
+from synod.metadata.metrics import columns, envelopes
+from synod.metadata.metrics.archive import point_key
+from synod.metadata.metrics.chunks import ChunkStore
+from synod.metadata.metrics.guard import Fence
+from synod.metadata.metrics.merger import Merger
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.metrics.points import PointStore
+from synod.metadata.metrics.rewrite import Rewrite, run_rewrite
+from synod.metadata.metrics.summaries import (
     WriterSummary,
     add_points,
     combine_writers,
@@ -28,9 +28,9 @@ from replica.metadata.metrics.summaries import (
     replacement_writes,
     watermark_of,
 )
-from replica.metadata.model import Point
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MERGED_WRITER, trailing_id
+from synod.metadata.model import Point
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import MERGED_WRITER, trailing_id
 
 _Predicate: TypeAlias = Callable[[Point], bool]
 _Selector: TypeAlias = Callable[[str, float], _Predicate | None]

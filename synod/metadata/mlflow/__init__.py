@@ -4,7 +4,7 @@
 MLflow's ids, limits and errors belong here; the store's rules are in `lifecycle`, `assets` and `uploads`.
 """
 
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.store import MlflowStore
 
 __all__ = ["MlflowError", "MlflowStore"]

@@ -10,17 +10,17 @@ from urllib.parse import unquote, urlparse
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, NotFound
-from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import experiments_among, read_experiment, write_experiment
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
-from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
-from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
-from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
-from replica.metadata.mlflow.paging import paginate, validate_max_results
-from replica.metadata.mlflow.validation import (
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, NotFound
+from synod.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
+from synod.metadata.lifecycle.experiments import experiments_among, read_experiment, write_experiment
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
+from synod.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
+from synod.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
+from synod.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
+from synod.metadata.mlflow.paging import paginate, validate_max_results
+from synod.metadata.mlflow.validation import (
     EXPERIMENT_NAME_CHARACTERS_MAX,
     EXPERIMENT_TAG_CHARACTERS_MAX,
     LOCATION_CHARACTERS_MAX,
@@ -29,12 +29,12 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_pairs,
 )
-from replica.metadata.model import EXPERIMENT, Context, is_deleted, now_ms
-from replica.metadata.properties import validate_name
-from replica.metadata.query.evaluator import select
-from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Field, Order
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.model import EXPERIMENT, Context, is_deleted, now_ms
+from synod.metadata.properties import validate_name
+from synod.metadata.query.evaluator import select
+from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Field, Order
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.transaction import TransactionBuilder
 
 R = TypeVar("R")
 

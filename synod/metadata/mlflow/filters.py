@@ -11,8 +11,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
 
 FILTER_CHARACTERS_MAX: Final = 1 << 20
 CONDITIONS_MAX: Final = 100

@@ -12,15 +12,15 @@ from collections.abc import AsyncIterator, Sequence
 from itertools import pairwise
 from typing import Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.metrics.summaries import point_order
-from replica.metadata.mlflow.entities import Metric, json_number
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.paging import decode_token, encode_token, validate_max_results
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.mlflow.validation import TIME_MAX, require, validate_count
-from replica.metadata.model import Point
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.metrics.summaries import point_order
+from synod.metadata.mlflow.entities import Metric, json_number
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.paging import decode_token, encode_token, validate_max_results
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.mlflow.validation import TIME_MAX, require, validate_count
+from synod.metadata.model import Point
 
 SEGMENT_POINTS: Final = 50_000
 PAGE_POINTS_MAX: Final = 1_000_000

@@ -10,14 +10,14 @@ from contextlib import aclosing
 from operator import itemgetter
 from typing import Any, Final
 
-from replica.metadata.batching import batched
-from replica.metadata.index.definitions import Entry, Projection
-from replica.metadata.index.scans import FEW_ENTRIES
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.paging import SortKey, decode_token, position_after, sort_items, token_after
-from replica.metadata.query.evaluator import compile_condition
-from replica.metadata.query.indexed_runs import rank_ranges
-from replica.metadata.query.syntax import Condition
+from synod.metadata.batching import batched
+from synod.metadata.index.definitions import Entry, Projection
+from synod.metadata.index.scans import FEW_ENTRIES
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.paging import SortKey, decode_token, position_after, sort_items, token_after
+from synod.metadata.query.evaluator import compile_condition
+from synod.metadata.query.indexed_runs import rank_ranges
+from synod.metadata.query.syntax import Condition
 
 RESIDUAL_ENTRIES_MIN: Final = 100
 

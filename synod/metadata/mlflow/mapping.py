@@ -27,15 +27,15 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.identifiers import (
+from synod.metadata.identifiers import (
     EXPERIMENT_PREFIX,
     PROXY,
     artifact_uri_of,
     default_artifact_uri,
     mlflow_experiment_id,
 )
-from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
-from replica.metadata.model import (
+from synod.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
+from synod.metadata.model import (
     ARTIFACT_URI,
     CANCELED,
     COMPLETE,

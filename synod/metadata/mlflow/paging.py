@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.errors import invalid
 
 T = TypeVar("T")
 

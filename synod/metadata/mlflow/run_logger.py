@@ -15,18 +15,18 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
-from replica.metadata.lifecycle.editing import ANCESTORS_MAX
-from replica.metadata.metrics.appender import Appender
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
-from replica.metadata.mlflow.runs import RunStore, validate_tag_names
-from replica.metadata.mlflow.validation import (
+from synod.metadata.backend import Backend
+from synod.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
+from synod.metadata.lifecycle.editing import ANCESTORS_MAX
+from synod.metadata.metrics.appender import Appender
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
+from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
+from synod.metadata.mlflow.models.logged import LoggedModelStore, to_series
+from synod.metadata.mlflow.runs import RunStore, validate_tag_names
+from synod.metadata.mlflow.validation import (
     BATCH_ENTITIES_MAX,
     BATCH_PARAMS_MAX,
     BATCH_TAGS_MAX,
@@ -40,12 +40,12 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_time,
 )
-from replica.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, Point
-from replica.metadata.objects.params import decode_param, write_params
-from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
-from replica.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
-from replica.metadata.scores.version_metrics import output_role
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, Point
+from synod.metadata.objects.params import decode_param, write_params
+from synod.metadata.objects.spellings import format_param, parse_param, spelling_of
+from synod.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
+from synod.metadata.scores.version_metrics import output_role
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
 MODEL_FIELDS: Final = ("run_id", "artifact_path", "utc_time_created", "flavors")

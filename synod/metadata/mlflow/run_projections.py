@@ -6,21 +6,21 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.identifiers import PARENT_TAG, mlflow_experiment_id
-from replica.metadata.index.definitions import Aspect, Cell, Projection
-from replica.metadata.lifecycle.experiments import read_experiments_of_all
-from replica.metadata.metrics.summaries import latest_points
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import Metric, Run
-from replica.metadata.mlflow.filters import ATTRIBUTE
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.run_reader import RunReader
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
-from replica.metadata.objects.params import decode_param
-from replica.metadata.objects.spellings import format_param
-from replica.metadata.query.syntax import Field
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.backend import Backend
+from synod.metadata.identifiers import PARENT_TAG, mlflow_experiment_id
+from synod.metadata.index.definitions import Aspect, Cell, Projection
+from synod.metadata.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.metrics.summaries import latest_points
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import Metric, Run
+from synod.metadata.mlflow.filters import ATTRIBUTE
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
+from synod.metadata.mlflow.run_reader import RunReader
+from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from synod.metadata.objects.params import decode_param
+from synod.metadata.objects.spellings import format_param
+from synod.metadata.query.syntax import Field
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 _ATTRIBUTE_ASPECTS: Final = {"status": (Aspect.LIVENESS,), "artifact_uri": (Aspect.EDGES,)}
 """What an attribute depends on besides the object."""

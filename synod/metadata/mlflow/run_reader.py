@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from replica.metadata.backend import Backend
-from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
-from replica.metadata.metrics.summaries import latest_points
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import (
+from synod.metadata.backend import Backend
+from synod.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
+from synod.metadata.metrics.summaries import latest_points
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import (
     DatasetInput,
     Metric,
     ModelInput,
@@ -23,14 +23,14 @@ from replica.metadata.mlflow.entities import (
     RunOutputs,
     json_number,
 )
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.runs import RunStore, missing_run
-from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
-from replica.metadata.objects.params import decode_param
-from replica.metadata.objects.spellings import format_param
-from replica.metadata.objects.tags import decode_tag_pair
-from replica.metadata.scores.version_metrics import output_step
-from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
+from synod.metadata.mlflow.runs import RunStore, missing_run
+from synod.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
+from synod.metadata.objects.params import decode_param
+from synod.metadata.objects.spellings import format_param
+from synod.metadata.objects.tags import decode_tag_pair
+from synod.metadata.scores.version_metrics import output_step
+from synod.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 READ_RUNS: Final = 256
 """Runs that are read concurrently."""

@@ -8,24 +8,24 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
-from replica.metadata.index.definitions import Partition
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.entities import DELETED, DatasetSummary, Run, ViewType
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id
-from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
-from replica.metadata.mlflow.indexed_search import search_page
-from replica.metadata.mlflow.paging import validate_max_results
-from replica.metadata.mlflow.run_projections import RunProjections
-from replica.metadata.mlflow.run_reader import RunReader
-from replica.metadata.mlflow.validation import validate_count
-from replica.metadata.model import Context
-from replica.metadata.query.indexed_runs import RunPartitions
-from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
+from synod.metadata.index.definitions import Partition
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.entities import DELETED, DatasetSummary, Run, ViewType
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.experiments import ExperimentStore, normalize_id
+from synod.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
+from synod.metadata.mlflow.indexed_search import search_page
+from synod.metadata.mlflow.paging import validate_max_results
+from synod.metadata.mlflow.run_projections import RunProjections
+from synod.metadata.mlflow.run_reader import RunReader
+from synod.metadata.mlflow.validation import validate_count
+from synod.metadata.model import Context
+from synod.metadata.query.indexed_runs import RunPartitions
+from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
 
 _ATTRIBUTES: Final = {
     "run_id": TEXT | LISTS,

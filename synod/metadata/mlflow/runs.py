@@ -11,37 +11,37 @@ from typing import Final
 import msgspec
 from cachetools import LRUCache
 
-from replica.metadata.attempts.creation import write_reported_run
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists
-from replica.metadata.identifiers import (
+from synod.metadata.attempts.creation import write_reported_run
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists
+from synod.metadata.identifiers import (
     DEFAULT_EXPERIMENT_ID,
     PARENT_TAG,
     is_external_run_id,
     mlflow_experiment_id,
     padded_native_id,
 )
-from replica.metadata.lifecycle import editing, trash
-from replica.metadata.lifecycle.experiments import experiments_of, read_experiments
-from replica.metadata.lifecycle.states import report_attributes, report_state
-from replica.metadata.metrics.appender import RelatedKeys
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
-from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
-from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.validation import (
+from synod.metadata.lifecycle import editing, trash
+from synod.metadata.lifecycle.experiments import experiments_of, read_experiments
+from synod.metadata.lifecycle.states import report_attributes, report_state
+from synod.metadata.metrics.appender import RelatedKeys
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
+from synod.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
+from synod.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
+from synod.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,
     TAG_CHARACTERS_MAX,
     require,
     validate_length,
     validate_time,
 )
-from replica.metadata.model import END_TIME, RUN_TYPE, RUNNING, SCHEDULED, Context, Execution, is_deleted, now_ms
-from replica.metadata.properties import merge_properties, validate_name
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.model import END_TIME, RUN_TYPE, RUNNING, SCHEDULED, Context, Execution, is_deleted, now_ms
+from synod.metadata.properties import merge_properties, validate_name
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import reclaiming
+from synod.metadata.storage.transaction import TransactionBuilder
 
 IDS_CACHED_MAX: Final = 10_000
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.history import HistoryReader
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.registry import ModelRegistry
-from replica.metadata.mlflow.run_logger import RunLogger
-from replica.metadata.mlflow.run_reader import RunReader
-from replica.metadata.mlflow.run_search import RunSearch
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.mlflow.traces.logger import TraceLogger
-from replica.metadata.mlflow.traces.search import TraceSearch
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import TraceStore
-from replica.metadata.uploads.locations import Locations
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.mlflow.experiments import ExperimentStore
+from synod.metadata.mlflow.history import HistoryReader
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.registry import ModelRegistry
+from synod.metadata.mlflow.run_logger import RunLogger
+from synod.metadata.mlflow.run_reader import RunReader
+from synod.metadata.mlflow.run_search import RunSearch
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.mlflow.traces.logger import TraceLogger
+from synod.metadata.mlflow.traces.search import TraceSearch
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import TraceStore
+from synod.metadata.uploads.locations import Locations
 
 
 class MlflowStore:

@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.backend import Backend
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.errors import invalid, not_found
+from synod.metadata.storage.transaction import TransactionBuilder
 
 KEY_CHARACTERS_MAX: Final = 250
 PARAM_CHARACTERS_MAX: Final = 6000

@@ -1,7 +1,7 @@
 """Permanent deletion of objects, with their metric points, tags and names.
 
 One transaction removes the object and its names, and writes a deletion marker. Its points may take more transactions;
-if the process dies, `AsyncMetadata.reap` finds the marker and finishes. `replica.metadata.space` decides what may go.
+if the process dies, `AsyncMetadata.reap` finds the marker and finishes. `synod.metadata.space` decides what may go.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from collections.abc import Sequence
 
 from replica.client import Delete
 from replica.kv.operations import Simple, Transaction
-from replica.metadata.metrics.guard import OPERATIONS_MAX
-from replica.metadata.metrics.space import PointSpace
-from replica.metadata.model import PURGED, RUNNING, AnyObject, Artifact, Execution
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.storage import past_states
-from replica.metadata.storage.codec import index_entries
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.metrics.guard import OPERATIONS_MAX
+from synod.metadata.metrics.space import PointSpace
+from synod.metadata.model import PURGED, RUNNING, AnyObject, Artifact, Execution
+from synod.metadata.objects.tags import TagStore
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.objects.writer import ObjectWriter
+from synod.metadata.storage import past_states
+from synod.metadata.storage.codec import index_entries
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 class ObjectDeleter:

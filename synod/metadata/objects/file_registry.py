@@ -20,20 +20,20 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.client.errors import NotCommitted, Overloaded
-from replica.metadata.errors import WrongState
-from replica.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
-from replica.metadata.storage.holds import new_hold_id
-from replica.metadata.storage.identity import StoreIdentity
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.errors import WrongState
+from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
+from synod.metadata.storage.holds import new_hold_id
+from synod.metadata.storage.identity import StoreIdentity
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.transaction import TransactionBuilder
 
 PIN_TTL_S: Final = 60.0
 
 MANIFEST: Final = "synod.content"
-"""The property that `replica.datasets.content.manifest` defines. That package is imported only to transfer files."""
+"""The property that `synod.datasets.content.manifest` defines. That package is imported only to transfer files."""
 
 
 class Content(msgspec.Struct, frozen=True, array_like=True):

@@ -10,17 +10,17 @@ from typing import Final
 from replica.client import AsyncWatch, KeyValue
 from replica.client.errors import Compacted
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_int, id_of
-from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
-from replica.metadata.model import Change, Kind, Ref
-from replica.metadata.objects.past_reader import earlier_states, state_at
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.results import History
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.reads import FETCHES_MAX
+from synod.metadata.arguments import as_int, id_of
+from synod.metadata.errors import InvalidValue, NotFound, StaleRevision
+from synod.metadata.model import Change, Kind, Ref
+from synod.metadata.objects.past_reader import earlier_states, state_at
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.results import History
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.reads import FETCHES_MAX
 
 HISTORY_MAX: Final = 1000
 """The default number of states in a history."""

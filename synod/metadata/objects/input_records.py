@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Final
 
-from replica.metadata.model import DATASET_REFERENCE_TYPE, MODEL_TYPE, RESERVED, AnyObject, Artifact, Execution
+from synod.metadata.model import DATASET_REFERENCE_TYPE, MODEL_TYPE, RESERVED, AnyObject, Artifact, Execution
 
 INPUT_TAG_PREFIX: Final = RESERVED + "input."
 """Such a tag names an input that a deleted run linked its object to."""

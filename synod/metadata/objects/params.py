@@ -19,12 +19,12 @@ import msgspec
 
 from replica.client import Range
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import storable_text, to_builtin, to_json_value
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import NAME_BYTES_MAX
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.arguments import storable_text, to_builtin, to_json_value
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import NAME_BYTES_MAX
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.transaction import TransactionBuilder
 
 PARAMS_MAX: Final = 10_000
 """Maximum number of parameters of one run."""

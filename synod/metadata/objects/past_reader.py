@@ -10,10 +10,10 @@ from typing import Final
 from replica.client import Compare, KeyValue, Put, Range
 from replica.client.ranges import successor
 from replica.kv.operations import Transaction, prefix_end
-from replica.metadata.errors import StaleRevision
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
-from replica.metadata.storage.past_states import as_past_item
+from synod.metadata.errors import StaleRevision
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import trailing_id
+from synod.metadata.storage.past_states import as_past_item
 
 PAGE_KEYS: Final = 64
 

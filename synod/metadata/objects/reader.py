@@ -8,9 +8,9 @@ from typing import TypeVar
 
 import msgspec
 
-from replica.metadata.arguments import id_of
-from replica.metadata.errors import NotFound
-from replica.metadata.model import (
+from synod.metadata.arguments import id_of
+from synod.metadata.errors import NotFound
+from synod.metadata.model import (
     LEASE_ENDED,
     REPEATED_NAMES,
     AnyObject,
@@ -22,11 +22,11 @@ from replica.metadata.model import (
     Ref,
     TypeDef,
 )
-from replica.metadata.objects.staging import staged_ids
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
+from synod.metadata.objects.staging import staged_ids
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
 
 T = TypeVar("T", Artifact, Execution, Context)
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
+from synod.metadata.model import SPELLING_TAG_PREFIX, AnyObject
 
 # Leading zeros mark an identifier, such as a postal code, and not a number.
 _NUMBER: Final = re.compile(r"[+-]?(?:(?:0|[1-9][0-9]*)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]{1,3})?")

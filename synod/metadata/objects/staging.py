@@ -17,11 +17,11 @@ import msgspec
 
 from replica.client import Put
 from replica.client.errors import Conflict, NotCommitted
-from replica.metadata.errors import AlreadyExists, WrongState
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import plain_name, trailing_id
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.errors import AlreadyExists, WrongState
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import plain_name, trailing_id
+from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_KEYS: Final = 120
 """Keys staged or rolled back in one transaction; each may need a condition as well."""

@@ -13,15 +13,15 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.arguments import as_dict, as_text, id_of
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
-from replica.metadata.objects.params import to_text
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import validate_text
-from replica.metadata.storage.pin_records import CONTENT_TAGS, VersionChange
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.arguments import as_dict, as_text, id_of
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
+from synod.metadata.objects.params import to_text
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import validate_text
+from synod.metadata.storage.pin_records import CONTENT_TAGS, VersionChange
+from synod.metadata.storage.transaction import TransactionBuilder
 
 NOTE: Final = "note"
 """The tag that the console shows as a note."""

@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.arguments import as_dict, as_text, as_tuple, one_of
-from replica.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
-from replica.metadata.model import (
+from synod.metadata.arguments import as_dict, as_text, as_tuple, one_of
+from synod.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
+from synod.metadata.model import (
     ASSET_KINDS,
     BESTS,
     DATASET_REFERENCE_TYPE,
@@ -28,11 +28,11 @@ from replica.metadata.model import (
     Kind,
     TypeDef,
 )
-from replica.metadata.properties import validate_declarations, validate_index, validate_name
-from replica.metadata.storage.codec import decode_object, decode_type, encode, index_entries
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import type_number, validate_text
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.properties import validate_declarations, validate_index, validate_name
+from synod.metadata.storage.codec import decode_object, decode_type, encode, index_entries
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import type_number, validate_text
+from synod.metadata.storage.transaction import TransactionBuilder
 
 BACKFILL_OPERATIONS: Final = 200
 """Conditions and index entries in one backfill transaction."""

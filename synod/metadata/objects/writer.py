@@ -13,9 +13,9 @@ import msgspec
 
 from replica.client import ConditionFailed, KeyValue
 from replica.client.errors import NotCommitted
-from replica.metadata.arguments import as_dict, as_int, as_text, id_of, path_to_text
-from replica.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
-from replica.metadata.model import (
+from synod.metadata.arguments import as_dict, as_int, as_text, id_of, path_to_text
+from synod.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
+from synod.metadata.model import (
     DRAFT,
     LIVE,
     REPEATED_NAMES,
@@ -31,14 +31,14 @@ from replica.metadata.model import (
     TypeDef,
     now_ms,
 )
-from replica.metadata.objects.file_registry import FileRegistry
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.properties import merge_properties, validate_custom, validate_name, validate_properties
-from replica.metadata.storage.addresses import root_uri, split_address, to_address
-from replica.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import LAYOUT_3, EdgeCode, trailing_id
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.objects.file_registry import FileRegistry
+from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.properties import merge_properties, validate_custom, validate_name, validate_properties
+from synod.metadata.storage.addresses import root_uri, split_address, to_address
+from synod.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import LAYOUT_3, EdgeCode, trailing_id
+from synod.metadata.storage.transaction import TransactionBuilder
 
 O = TypeVar("O", bound=Artifact | Execution | Context)  # noqa: E741 - an object
 

@@ -11,9 +11,9 @@ from typing import Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.query.index_cache import CachedIndex
-from replica.metadata.query.syntax import Condition, Field, Junction, Node, conjuncts
-from replica.metadata.storage.index_keys import rank_of
+from synod.metadata.query.index_cache import CachedIndex
+from synod.metadata.query.syntax import Condition, Field, Junction, Node, conjuncts
+from synod.metadata.storage.index_keys import rank_of
 
 Index = TypeVar("Index")
 """The identifier of an index."""

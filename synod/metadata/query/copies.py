@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.model import DETAILS_PROPERTY, MODEL_TYPE, Artifact
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import type_number
+from synod.metadata.backend import Backend
+from synod.metadata.model import DETAILS_PROPERTY, MODEL_TYPE, Artifact
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.keys import type_number
 
 _VERSION_SOURCE: Final = re.compile(r"models:/.+/\d+")
 

@@ -13,8 +13,8 @@ from collections.abc import Container, Iterable, Sequence
 from itertools import compress
 from typing import Final
 
-from replica.metadata.query import range_cache
-from replica.metadata.query.range_cache import Pairs, ReadChanges
+from synod.metadata.query import range_cache
+from synod.metadata.query.range_cache import Pairs, ReadChanges
 
 OBJECTS_MAX: Final = 1 << 22
 """A type with more objects is not cached."""

@@ -7,8 +7,8 @@ from itertools import compress
 from operator import eq, ge, gt, le, lt, ne
 from typing import Any, Final, TypeAlias, TypeVar
 
-from replica.metadata.query.like import compile_like
-from replica.metadata.query.syntax import LISTS, NULLS, Condition, Field, Junction, Node, Not
+from synod.metadata.query.like import compile_like
+from synod.metadata.query.syntax import LISTS, NULLS, Condition, Field, Junction, Node, Not
 
 T = TypeVar("T")
 

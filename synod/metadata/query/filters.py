@@ -16,9 +16,9 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from replica.metadata.errors import FilterError
-from replica.metadata.model import Scalar
-from replica.metadata.query.syntax import Condition, Field, Junction, Node, Not, conditions_in, join
+from synod.metadata.errors import FilterError
+from synod.metadata.model import Scalar
+from synod.metadata.query.syntax import Condition, Field, Junction, Node, Not, conditions_in, join
 
 LENGTH_MAX: Final = 10_000
 """Maximum length of a filter in characters."""

@@ -10,16 +10,16 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
-from replica.metadata.arguments import as_int, as_text, as_tuple, one_of
-from replica.metadata.backend import Backend
-from replica.metadata.errors import StaleRevision, UnknownProperty
-from replica.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
-from replica.metadata.objects.params import preview_params
-from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
-from replica.metadata.query.filters import ATTRIBUTES, check_types, parse
-from replica.metadata.query.indexed_pages import IndexedPageScanner
-from replica.metadata.query.pages import PageScanner
-from replica.metadata.query.plan import (
+from synod.metadata.arguments import as_int, as_text, as_tuple, one_of
+from synod.metadata.backend import Backend
+from synod.metadata.errors import StaleRevision, UnknownProperty
+from synod.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
+from synod.metadata.objects.params import preview_params
+from synod.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
+from synod.metadata.query.filters import ATTRIBUTES, check_types, parse
+from synod.metadata.query.indexed_pages import IndexedPageScanner
+from synod.metadata.query.pages import PageScanner
+from synod.metadata.query.plan import (
     NO_RELATED_DATA,
     PageToken,
     QueryPlan,
@@ -30,9 +30,9 @@ from replica.metadata.query.plan import (
     parse_orders,
     plan_query,
 )
-from replica.metadata.query.suggestions import check_order, warn_of_mlflow_terms, warn_of_unknown_names
-from replica.metadata.query.syntax import Field
-from replica.metadata.results import Page
+from synod.metadata.query.suggestions import check_order, warn_of_mlflow_terms, warn_of_unknown_names
+from synod.metadata.query.syntax import Field
+from synod.metadata.results import Page
 
 LIMIT: Final = 100
 """The default page size."""

@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
-from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import (
+from synod.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
+from synod.metadata.assets.stages import ACTIVE_STAGES, stage_of
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DETAILS_PROPERTY,
     LOGGED_MODEL_TYPE,
@@ -30,7 +30,7 @@ from replica.metadata.model import (
     Ref,
     TypeDef,
 )
-from replica.metadata.objects.input_records import (
+from synod.metadata.objects.input_records import (
     OF_CHILD,
     PUBLISHED_IN_TAG,
     PUBLISHED_TYPES,
@@ -39,13 +39,13 @@ from replica.metadata.objects.input_records import (
     is_data_version,
     run_key,
 )
-from replica.metadata.query.candidates import EDGE_BATCH
-from replica.metadata.query.copies import is_copy_of, read_same_files
-from replica.metadata.query.lineage import NODES_MAX, LineageWalker
-from replica.metadata.query.untraced import describe_orphans, describe_unversioned_uses
-from replica.metadata.results import Lineage
-from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
+from synod.metadata.query.candidates import EDGE_BATCH
+from synod.metadata.query.copies import is_copy_of, read_same_files
+from synod.metadata.query.lineage import NODES_MAX, LineageWalker
+from synod.metadata.query.untraced import describe_orphans, describe_unversioned_uses
+from synod.metadata.results import Lineage
+from synod.metadata.storage.index_keys import entry_owner
+from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
 
 VIA_MAX: Final = 8
 """Of a longer path, only the end is named."""

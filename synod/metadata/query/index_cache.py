@@ -24,9 +24,9 @@ from cachetools import LRUCache
 from replica.client import KeyValue
 from replica.client.errors import SynodError
 from replica.client.transport.background import spawn_background
-from replica.metadata.query import range_cache
-from replica.metadata.query.range_cache import KEYS_PER_READ, ReadChanges
-from replica.metadata.storage.index_keys import number_key, parse_numbers
+from synod.metadata.query import range_cache
+from synod.metadata.query.range_cache import KEYS_PER_READ, ReadChanges
+from synod.metadata.storage.index_keys import number_key, parse_numbers
 
 NUMBERS_MAX: Final = 1 << 20
 """Total number of cached entries, 16 bytes each."""

@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from replica.metadata.assets.models import is_registered
-from replica.metadata.assets.stages import ACTIVE_STAGES
-from replica.metadata.backend import Backend
-from replica.metadata.index import topics
-from replica.metadata.index.definitions import Aspect, Partition, Projection
-from replica.metadata.model import MODEL_STAGE_TAG, PURGED, Artifact, Asset
-from replica.metadata.storage.id_scan import list_ids
-from replica.metadata.storage.keys import ALIAS
+from synod.metadata.assets.models import is_registered
+from synod.metadata.assets.stages import ACTIVE_STAGES
+from synod.metadata.backend import Backend
+from synod.metadata.index import topics
+from synod.metadata.index.definitions import Aspect, Partition, Projection
+from synod.metadata.model import MODEL_STAGE_TAG, PURGED, Artifact, Asset
+from synod.metadata.storage.id_scan import list_ids
+from synod.metadata.storage.keys import ALIAS
 
 
 class IndexedModels:

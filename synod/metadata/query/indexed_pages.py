@@ -16,21 +16,21 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.index.definitions import Aspect, Cell, Entry, Projection
-from replica.metadata.index.view import View
-from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
-from replica.metadata.objects.params import read_params
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
-from replica.metadata.query.evaluator import compile_filter
-from replica.metadata.query.indexed_related import IndexedRelatedReader
-from replica.metadata.query.indexed_runs import RunPartitions, rank_ranges
-from replica.metadata.query.pages import Cursor
-from replica.metadata.query.plan import NO_RELATED_DATA, NULL_RANK, QueryPlan, RelatedData, field_getter
-from replica.metadata.query.syntax import Condition, Field, Node, conditions_in, conjuncts, required_conditions
-from replica.metadata.storage.keys import type_number
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched
+from synod.metadata.index.definitions import Aspect, Cell, Entry, Projection
+from synod.metadata.index.view import View
+from synod.metadata.model import SPELLING_TAG_PREFIX, AnyObject
+from synod.metadata.objects.params import read_params
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
+from synod.metadata.query.evaluator import compile_filter
+from synod.metadata.query.indexed_related import IndexedRelatedReader
+from synod.metadata.query.indexed_runs import RunPartitions, rank_ranges
+from synod.metadata.query.pages import Cursor
+from synod.metadata.query.plan import NO_RELATED_DATA, NULL_RANK, QueryPlan, RelatedData, field_getter
+from synod.metadata.query.syntax import Condition, Field, Node, conditions_in, conjuncts, required_conditions
+from synod.metadata.storage.keys import type_number
 
 CHANGED_MAX: Final = 2000
 """If more runs have changed since the query's revision, the index does not help."""

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import StaleRevision
-from replica.metadata.index.definitions import Aspect, Entry, Projection
-from replica.metadata.index.view import View
-from replica.metadata.model import MetricSummary
-from replica.metadata.objects.params import preview_params, read_params
-from replica.metadata.query.indexed_runs import RunPartitions
-from replica.metadata.query.plan import RelatedData
-from replica.metadata.query.syntax import Field
+from synod.metadata.backend import Backend
+from synod.metadata.errors import StaleRevision
+from synod.metadata.index.definitions import Aspect, Entry, Projection
+from synod.metadata.index.view import View
+from synod.metadata.model import MetricSummary
+from synod.metadata.objects.params import preview_params, read_params
+from synod.metadata.query.indexed_runs import RunPartitions
+from synod.metadata.query.plan import RelatedData
+from synod.metadata.query.syntax import Field
 
 _ASPECTS: Final = (Aspect.METRICS, Aspect.PARAMS, Aspect.TAGS)
 

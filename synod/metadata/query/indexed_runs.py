@@ -7,14 +7,14 @@ from functools import partial
 from itertools import compress
 from typing import Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.index import ranks, topics
-from replica.metadata.index.definitions import Partition
-from replica.metadata.model import EXPERIMENT
-from replica.metadata.query.like import literal_prefix
-from replica.metadata.query.syntax import Condition
-from replica.metadata.storage.id_scan import list_ids
-from replica.metadata.storage.keys import EdgeCode, type_number
+from synod.metadata.backend import Backend
+from synod.metadata.index import ranks, topics
+from synod.metadata.index.definitions import Partition
+from synod.metadata.model import EXPERIMENT
+from synod.metadata.query.like import literal_prefix
+from synod.metadata.query.syntax import Condition
+from synod.metadata.storage.id_scan import list_ids
+from synod.metadata.storage.keys import EdgeCode, type_number
 
 RANGES_MAX: Final = 400
 """Constants of an ``IN`` that still narrow a search. SQLite joins at most 500 queries."""

@@ -9,15 +9,15 @@ from typing import Final
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
-from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
-from replica.metadata.model import TypeDef
-from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
-from replica.metadata.query.index_cache import CachedIndex, IndexCache
-from replica.metadata.query.plan import QueryPlan, index_covers, index_range
-from replica.metadata.query.range_cache import Pairs
-from replica.metadata.query.syntax import Field, Node, required_conditions
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.index_keys import Index, parse_numbers
+from synod.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
+from synod.metadata.model import TypeDef
+from synod.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
+from synod.metadata.query.index_cache import CachedIndex, IndexCache
+from synod.metadata.query.plan import QueryPlan, index_covers, index_range
+from synod.metadata.query.range_cache import Pairs
+from synod.metadata.query.syntax import Field, Node, required_conditions
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.index_keys import Index, parse_numbers
 
 SELECTIVITY_MAX: Final = 0.5
 """A filter that matches a larger fraction is evaluated on the objects, since few reads are wasted."""

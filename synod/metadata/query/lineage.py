@@ -11,16 +11,16 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_int, as_text, id_of, one_of
-from replica.metadata.attempts.forks import read_forks, read_sources
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.model import AnyObject, Edge, Execution, Ref
-from replica.metadata.query.candidates import EDGE_BATCH, CandidateScanner
-from replica.metadata.query.finder import Finder
-from replica.metadata.results import Lineage
-from replica.metadata.storage.id_scan import has_keys
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.arguments import as_int, as_text, id_of, one_of
+from synod.metadata.attempts.forks import read_forks, read_sources
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.model import AnyObject, Edge, Execution, Ref
+from synod.metadata.query.candidates import EDGE_BATCH, CandidateScanner
+from synod.metadata.query.finder import Finder
+from synod.metadata.results import Lineage
+from synod.metadata.storage.id_scan import has_keys
+from synod.metadata.storage.keys import EdgeCode
 
 NODES_MAX: Final = 100_000
 """Maximum number of nodes in a lineage graph."""

@@ -15,17 +15,17 @@ import msgspec
 
 from replica.client.ranges import PAGE_KEYS, PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
-from replica.metadata.batching import batched
-from replica.metadata.model import AnyObject
-from replica.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
-from replica.metadata.query.creation_order import CreationOrder
-from replica.metadata.query.indexes import IndexSelector
-from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData
-from replica.metadata.query.range_cache import Pairs
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.id_scan import has_keys
-from replica.metadata.storage.index_keys import Index, has_ambiguous_order
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.batching import batched
+from synod.metadata.model import AnyObject
+from synod.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
+from synod.metadata.query.creation_order import CreationOrder
+from synod.metadata.query.indexes import IndexSelector
+from synod.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData
+from synod.metadata.query.range_cache import Pairs
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import has_keys
+from synod.metadata.storage.index_keys import Index, has_ambiguous_order
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 Cursor: TypeAlias = tuple[Any, ...] | None
 

@@ -9,14 +9,14 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.arguments import as_text, as_tuple
-from replica.metadata.errors import FilterError, InvalidValue
-from replica.metadata.model import RESERVED, RUN_TYPE, AnyObject, Context, MetricSummary, TypeDef
-from replica.metadata.objects.spellings import logged_text
-from replica.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
-from replica.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
-from replica.metadata.query.like import literal_prefix
-from replica.metadata.query.syntax import (
+from synod.metadata.arguments import as_text, as_tuple
+from synod.metadata.errors import FilterError, InvalidValue
+from synod.metadata.model import RESERVED, RUN_TYPE, AnyObject, Context, MetricSummary, TypeDef
+from synod.metadata.objects.spellings import logged_text
+from synod.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
+from synod.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
+from synod.metadata.query.like import literal_prefix
+from synod.metadata.query.syntax import (
     NUMERIC,
     Condition,
     Field,
@@ -28,8 +28,8 @@ from replica.metadata.query.syntax import (
     map_conditions,
     required_conditions,
 )
-from replica.metadata.storage.index_keys import Index
-from replica.metadata.storage.keys import type_number
+from synod.metadata.storage.index_keys import Index
+from synod.metadata.storage.keys import type_number
 
 ORDERS_MAX: Final = 8
 """Maximum number of sort fields."""

@@ -13,13 +13,13 @@ from typing import Final
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import Range
-from replica.metadata.backend import Backend
-from replica.metadata.metrics.summaries import combine_writers
-from replica.metadata.objects.params import decode_param, read_params
-from replica.metadata.objects.tags import decode_tags
-from replica.metadata.rendering.run_frame import RunRow
-from replica.metadata.storage.id_scan import fetch_ids, scan_ids
-from replica.metadata.storage.keys import id_range, leading_id
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.summaries import combine_writers
+from synod.metadata.objects.params import decode_param, read_params
+from synod.metadata.objects.tags import decode_tags
+from synod.metadata.rendering.run_frame import RunRow
+from synod.metadata.storage.id_scan import fetch_ids, scan_ids
+from synod.metadata.storage.keys import id_range, leading_id
 
 FEW_KEYS: Final = 3
 """This many parameters or tags usually take fewer bytes than their run's own record."""

@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.errors import FilterError, logger
-from replica.metadata.identifiers import PARENT_TAG
-from replica.metadata.metrics.rows import TailReader
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUNNING, AnyObject
-from replica.metadata.query.plan import QueryPlan
-from replica.metadata.query.syntax import Field, Node, conditions_in
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import type_number, type_range
+from synod.metadata.errors import FilterError, logger
+from synod.metadata.identifiers import PARENT_TAG
+from synod.metadata.metrics.rows import TailReader
+from synod.metadata.model import CANCELED, COMPLETE, FAILED, RUNNING, AnyObject
+from synod.metadata.query.plan import QueryPlan
+from synod.metadata.query.syntax import Field, Node, conditions_in
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import type_number, type_range
 
 NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "custom property"}
 

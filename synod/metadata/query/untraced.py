@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from replica.metadata.assets.references import LATEST
-from replica.metadata.backend import Backend
-from replica.metadata.model import (
+from replica.text.asset_names import split_name
+from synod.metadata.assets.references import LATEST
+from synod.metadata.backend import Backend
+from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     LOGGED_MODEL_TYPE,
     MODEL_TYPE,
@@ -15,9 +16,8 @@ from replica.metadata.model import (
     Artifact,
     TypeDef,
 )
-from replica.metadata.objects.input_records import PUBLISHED_IN_TAG, is_data_version, recorded_inputs
-from replica.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number, type_range
-from replica.text.asset_names import split_name
+from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, is_data_version, recorded_inputs
+from synod.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number, type_range
 
 
 async def describe_unversioned_uses(

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from replica.client.errors import NotCommitted
-from replica.metadata.model import SERIAL_BITS, AnyObject, Edge
-from replica.metadata.results import Lineage
+from synod.metadata.model import SERIAL_BITS, AnyObject, Edge
+from synod.metadata.results import Lineage
 
 LINES_MAX: Final = 10_000
 """Maximum number of lines in a tree."""

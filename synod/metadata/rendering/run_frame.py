@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from replica.extras import install_command
-from replica.metadata.errors import MissingLibrary
-from replica.metadata.model import SPELLING_TAG_PREFIX, Execution, MetricSummary
+from synod.metadata.errors import MissingLibrary
+from synod.metadata.model import SPELLING_TAG_PREFIX, Execution, MetricSummary
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -66,7 +66,7 @@ def to_run_frame(rows: Sequence[RunRow], revision: int, extra: Mapping[str, list
             columns[f"{namespace}.{name}"] = _series(values)
     for name in ("type", "external_id", "error"):
         columns[name] = _series([getattr(run, name) or None for run in runs])
-    from replica.metadata.rendering.mixed_frame import MixedFrame
+    from synod.metadata.rendering.mixed_frame import MixedFrame
 
     is_mixed = any(map(_is_mixed, columns.values()))
     frame = MixedFrame(columns) if is_mixed else pd.DataFrame(columns)

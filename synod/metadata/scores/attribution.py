@@ -20,8 +20,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.scores.call_order import NO_CALL, Call, Step
-from replica.metadata.scores.intervals import Owner
+from synod.metadata.scores.call_order import NO_CALL, Call, Step
+from synod.metadata.scores.intervals import Owner
 
 Claim: TypeAlias = Literal["same step", "other step"]
 """Where the value before a save was logged."""

@@ -13,8 +13,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.model import RESERVED, Artifact, Best
-from replica.metadata.scores.readings import readings_of
+from synod.metadata.model import RESERVED, Artifact, Best
+from synod.metadata.scores.readings import readings_of
 
 INTERVALS_PROPERTY: Final = RESERVED + "intervals"
 """The custom property of a version with the `Interval` before its save, by metric."""

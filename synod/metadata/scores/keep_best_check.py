@@ -16,10 +16,10 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
-from replica.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY
-from replica.metadata.scores.attribution import attribute
-from replica.metadata.scores.call_order import NO_CALL, Call, Step
-from replica.metadata.scores.version_series import SavedVersion, VersionSeries
+from synod.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY
+from synod.metadata.scores.attribution import attribute
+from synod.metadata.scores.call_order import NO_CALL, Call, Step
+from synod.metadata.scores.version_series import SavedVersion, VersionSeries
 
 _WARNINGS: Final = {
     "unaligned": (

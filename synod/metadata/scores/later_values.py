@@ -23,14 +23,14 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY
-from replica.metadata.backend import Backend
-from replica.metadata.model import PURGED, Artifact, MetricOrigin, asset_name_of
-from replica.metadata.scores.origins import choose_origins
-from replica.metadata.scores.readings import Readings, choose_metrics, readings_of, with_readings
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import ArchiveSection, EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.attempts.cut_off import NEXT_STEP_PROPERTY
+from synod.metadata.backend import Backend
+from synod.metadata.model import PURGED, Artifact, MetricOrigin, asset_name_of
+from synod.metadata.scores.origins import choose_origins
+from synod.metadata.scores.readings import Readings, choose_metrics, readings_of, with_readings
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.keys import ArchiveSection, EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
 
 LaterValues: TypeAlias = dict[str, dict[str, float]]
 """Values by subject, and by metric."""

@@ -10,9 +10,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 
-from replica.metadata.model import Best, MetricOrigin
-from replica.metadata.scores.call_order import NO_CALL, CallOrder, Step
-from replica.metadata.scores.readings import Readings
+from synod.metadata.model import Best, MetricOrigin
+from synod.metadata.scores.call_order import NO_CALL, CallOrder, Step
+from synod.metadata.scores.readings import Readings
 
 
 def origins_of_copy(names: Iterable[str], calls: CallOrder, step: Step) -> dict[str, MetricOrigin]:

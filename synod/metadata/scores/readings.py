@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.metadata.model import RESERVED, Artifact
+from synod.metadata.model import RESERVED, Artifact
 
 READINGS_PROPERTY: Final = RESERVED + "readings"
 """The custom property of a version with the `Readings` of each metric that has two."""

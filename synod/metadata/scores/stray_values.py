@@ -11,8 +11,8 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from replica.metadata.backend import Backend
-from replica.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY, Artifact, Best, Point
+from synod.metadata.backend import Backend
+from synod.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY, Artifact, Best, Point
 
 
 class StrayValues(NamedTuple):

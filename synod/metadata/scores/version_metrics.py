@@ -18,23 +18,23 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.arguments import as_text, id_of
-from replica.metadata.assets.file_tree import is_within
-from replica.metadata.assets.ordering import sort_outputs
-from replica.metadata.attempts.cut_off import split_cut_off, stated_step
-from replica.metadata.attempts.records import (
+from synod.metadata.arguments import as_text, id_of
+from synod.metadata.assets.file_tree import is_within
+from synod.metadata.assets.ordering import sort_outputs
+from synod.metadata.attempts.cut_off import split_cut_off, stated_step
+from synod.metadata.attempts.records import (
     NO_FENCE,
     StoredAttempt,
     decode_attempt,
     in_order,
     with_creator,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue, logger
-from replica.metadata.metrics.names import is_system_metric, parse_series_name
-from replica.metadata.metrics.summaries import WriterSummary, merge_summaries
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue, logger
+from synod.metadata.metrics.names import is_system_metric, parse_series_name
+from synod.metadata.metrics.summaries import WriterSummary, merge_summaries
+from synod.metadata.model import (
     DETAILS_PROPERTY,
     LOGGED_MODEL_TYPE,
     MODEL_TYPE,
@@ -48,12 +48,12 @@ from replica.metadata.model import (
     asset_name_of,
     end_time_of,
 )
-from replica.metadata.scores.intervals import has_doubtful_interval, without_intervals
-from replica.metadata.scores.later_values import merge_notes, notes_of, with_later_values
-from replica.metadata.scores.origins import choose_origins
-from replica.metadata.scores.readings import choose_metrics, readings_of, with_readings
-from replica.metadata.scores.stray_values import is_unaligned
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.scores.intervals import has_doubtful_interval, without_intervals
+from synod.metadata.scores.later_values import merge_notes, notes_of, with_later_values
+from synod.metadata.scores.origins import choose_origins
+from synod.metadata.scores.readings import choose_metrics, readings_of, with_readings
+from synod.metadata.scores.stray_values import is_unaligned
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 
 class _Moment(NamedTuple):

@@ -14,10 +14,10 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.scores.attribution import Attribution, MetricFacts, SaveFacts, attribute
-from replica.metadata.scores.call_order import NO_CALL, Call, CallOrder, Step
-from replica.metadata.scores.intervals import Interval
-from replica.metadata.scores.later_values import LaterValues, finite_or_none, note_readings, note_validates_first
+from synod.metadata.scores.attribution import Attribution, MetricFacts, SaveFacts, attribute
+from synod.metadata.scores.call_order import NO_CALL, Call, CallOrder, Step
+from synod.metadata.scores.intervals import Interval
+from synod.metadata.scores.later_values import LaterValues, finite_or_none, note_readings, note_validates_first
 
 MODEL_METRICS_MAX: Final = 128
 

@@ -12,14 +12,14 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.file_tree import to_layer
-from replica.metadata.assets.ordering import sort_outputs
-from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
-from replica.metadata.attempts.records import read_attempts, with_creator
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, logger
-from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
-from replica.metadata.model import (
+from synod.metadata.assets.file_tree import to_layer
+from synod.metadata.assets.ordering import sort_outputs
+from synod.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
+from synod.metadata.attempts.records import read_attempts, with_creator
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue, logger
+from synod.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
+from synod.metadata.model import (
     DETAILS_PROPERTY,
     FILE_TYPE,
     KEEP_BEST_PROPERTY,
@@ -31,13 +31,13 @@ from replica.metadata.model import (
     Best,
     asset_name_of,
 )
-from replica.metadata.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
-from replica.metadata.scores.origins import best_measured
-from replica.metadata.scores.readings import possible_values
-from replica.metadata.scores.stray_values import StrayValues, is_unaligned, read_stray_values
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.storage.file_paths import enclosing_paths
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
+from synod.metadata.scores.origins import best_measured
+from synod.metadata.scores.readings import possible_values
+from synod.metadata.scores.stray_values import StrayValues, is_unaligned, read_stray_values
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.file_paths import enclosing_paths
+from synod.metadata.storage.keys import EdgeCode
 
 _STRAY_WARNING: Final = (
     "run {run}: a version of {model!r} has no {name!r} of its own, and values that were logged after it belong to no "

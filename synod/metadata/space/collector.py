@@ -24,19 +24,19 @@ from replica.client import AsyncLease, Compare, Delete, KeyValue, Put, Unchanged
 from replica.client.errors import Compacted, SynodError
 from replica.files.atomic_files import TEMPORARY_PREFIX
 from replica.kv.operations import Transacted, Transaction, prefix_end
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.model import Artifact
-from replica.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
-from replica.metadata.space.garbage import FileGroup, Garbage
-from replica.metadata.space.reports import Deletion, Progress, Reason, Size, ignore_progress
-from replica.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
-from replica.metadata.storage.keys import LAYOUT_3, trailing_id
-from replica.metadata.storage.transaction import OPERATIONS_MAX
 from replica.system.platforms import native_path
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.model import Artifact
+from synod.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
+from synod.metadata.space.garbage import FileGroup, Garbage
+from synod.metadata.space.reports import Deletion, Progress, Reason, Size, ignore_progress
+from synod.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
+from synod.metadata.storage.keys import LAYOUT_3, trailing_id
+from synod.metadata.storage.transaction import OPERATIONS_MAX
 
 if TYPE_CHECKING:
-    from replica.metadata.storage.file_storage import StoredDirectory, StoredFile
+    from synod.metadata.storage.file_storage import StoredDirectory, StoredFile
 
 GROUPS_IN_FLIGHT: Final = 32
 DELETES_MAX: Final = OPERATIONS_MAX - 2
@@ -205,7 +205,7 @@ class FileCollector:
 
     def _locate(self, garbage: list[Garbage]) -> tuple[StoredDirectory, list[dict[str, int]]] | None:
         """Return a group's directory and the sizes of each entry's files, or None if it is out of reach. Blocks."""
-        from replica.metadata.storage.file_storage import StoredDirectory
+        from synod.metadata.storage.file_storage import StoredDirectory
 
         policy, path, empty = self._policy, garbage[0].path, None
         registered = any(entry.registration for entry in garbage)

@@ -7,20 +7,20 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final, Protocol, get_args
 
 from replica.client.errors import SynodError
-from replica.metadata.arguments import as_int, as_text, id_of, one_of
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, logger, missing_object
-from replica.metadata.metrics.points import validate_metric_name
-from replica.metadata.model import BESTS, RESERVED, AnyObject, Artifact, Best, Kind, Ref
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.space.checkpoints import Retention, select_pruned
-from replica.metadata.space.collector import FileCollector, Policy
-from replica.metadata.space.executor import PlanExecutor, Selector
-from replica.metadata.space.planner import Keep, Refuse, Scope
-from replica.metadata.space.reports import Deletion
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.file_paths import to_location
+from synod.metadata.arguments import as_int, as_text, id_of, one_of
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue, logger, missing_object
+from synod.metadata.metrics.points import validate_metric_name
+from synod.metadata.model import BESTS, RESERVED, AnyObject, Artifact, Best, Kind, Ref
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.space.checkpoints import Retention, select_pruned
+from synod.metadata.space.collector import FileCollector, Policy
+from synod.metadata.space.executor import PlanExecutor, Selector
+from synod.metadata.space.planner import Keep, Refuse, Scope
+from synod.metadata.space.reports import Deletion
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.database import Database, reclaiming
+from synod.metadata.storage.file_paths import to_location
 
 PURGED_SHOWN: Final = 5
 
@@ -183,7 +183,7 @@ async def default_policy(
     db: Database, storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
 ) -> Policy:
     """Return the policy for an artifact root, by default the store's, and this user's default locations."""
-    from replica.datasets.content.storage.sources import default_location
+    from synod.datasets.content.storage.sources import default_location
 
     root, options = await db.artifact_root.locate(artifacts, storage_options, write=True)
     roots = dict.fromkeys(map(to_location, (root, default_location(), root_uri(artifacts))))
@@ -259,8 +259,8 @@ async def _remove_files(backend: Backend, policy: Policy | None, report: Deletio
 
 
 async def _delete_traces(backend: Backend, policy: Policy | None, report: Deletion, experiments: set[int]) -> None:
-    from replica.metadata.space.traces import TraceDeleter
-    from replica.metadata.traces.store import open_traces
+    from synod.metadata.space.traces import TraceDeleter
+    from synod.metadata.traces.store import open_traces
 
     try:
         if policy is None:

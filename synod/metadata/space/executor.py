@@ -14,19 +14,19 @@ from itertools import groupby
 from typing import Final, NamedTuple, TypeAlias
 
 from replica.client.errors import Conflict
-from replica.metadata.assets.versions import PURGED_ALONE, PURGED_WITH_RUN
-from replica.metadata.attempts.forks import has_new_forks, read_forks
-from replica.metadata.attempts.selections import copy_beginning
-from replica.metadata.backend import Backend
-from replica.metadata.errors import MetadataError, NotFound, PartlyDeleted
-from replica.metadata.model import FILE_TYPE, RESERVED, Artifact, Execution
-from replica.metadata.objects.reader import decode_edge
-from replica.metadata.objects.staging import roll_back_dead
-from replica.metadata.space.planner import Planner, Scope, Step
-from replica.metadata.space.provenance import ProvenanceKeeper
-from replica.metadata.space.reports import Deletion, Progress, ignore_progress
-from replica.metadata.space.survivors import preserve_survivors
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.assets.versions import PURGED_ALONE, PURGED_WITH_RUN
+from synod.metadata.attempts.forks import has_new_forks, read_forks
+from synod.metadata.attempts.selections import copy_beginning
+from synod.metadata.backend import Backend
+from synod.metadata.errors import MetadataError, NotFound, PartlyDeleted
+from synod.metadata.model import FILE_TYPE, RESERVED, Artifact, Execution
+from synod.metadata.objects.reader import decode_edge
+from synod.metadata.objects.staging import roll_back_dead
+from synod.metadata.space.planner import Planner, Scope, Step
+from synod.metadata.space.provenance import ProvenanceKeeper
+from synod.metadata.space.reports import Deletion, Progress, ignore_progress
+from synod.metadata.space.survivors import preserve_survivors
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 Selector: TypeAlias = Callable[[int], Awaitable[Sequence[int]]]
 """Returns the ids of the targets at a revision."""

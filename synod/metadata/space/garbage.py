@@ -8,8 +8,8 @@ from typing import NamedTuple
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.objects.file_registry import Registration, Release
-from replica.metadata.storage.file_paths import UNASSIGNED, FilePath, enclosing_paths, parse_path
+from synod.metadata.objects.file_registry import Registration, Release
+from synod.metadata.storage.file_paths import UNASSIGNED, FilePath, enclosing_paths, parse_path
 
 
 class Garbage(NamedTuple):

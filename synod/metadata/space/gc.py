@@ -14,13 +14,13 @@ import msgspec
 
 from replica.access.teams import ROOT_PREFIX
 from replica.client.errors import StorageFull
-from replica.metadata.arguments import as_text, as_tuple
-from replica.metadata.assets.renaming import RETIRED
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.trash import find_taken_by_default
-from replica.metadata.model import (
+from synod.metadata.arguments import as_text, as_tuple
+from synod.metadata.assets.renaming import RETIRED
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.trash import find_taken_by_default
+from synod.metadata.model import (
     ARCHIVED,
     DELETED_PROPERTY,
     EXPERIMENT,
@@ -34,17 +34,17 @@ from replica.metadata.model import (
     asset_name_of,
     now_ms,
 )
-from replica.metadata.objects.file_registry import path_of, reference_of
-from replica.metadata.space.checkpoints import Retention, select_pruned
-from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
-from replica.metadata.space.deleter import default_policy, validate_retention
-from replica.metadata.space.executor import PlanExecutor, Selector
-from replica.metadata.space.garbage import Garbage
-from replica.metadata.space.planner import Scope
-from replica.metadata.space.reports import Deletion, Progress, ignore_progress
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path, prefix_tag
+from synod.metadata.objects.file_registry import path_of, reference_of
+from synod.metadata.space.checkpoints import Retention, select_pruned
+from synod.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
+from synod.metadata.space.deleter import default_policy, validate_retention
+from synod.metadata.space.executor import PlanExecutor, Selector
+from synod.metadata.space.garbage import Garbage
+from synod.metadata.space.planner import Scope
+from synod.metadata.space.reports import Deletion, Progress, ignore_progress
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import reclaiming
+from synod.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path, prefix_tag
 
 GRACE_S: Final = 7 * 86_400.0
 
@@ -149,7 +149,7 @@ class GarbageCollector:
         await self._collect_pinned(policy, report)
 
     async def _collect_pinned(self, policy: Policy, report: Deletion) -> None:
-        from replica.metadata.space.pinned_copies import PinnedCopyCollector
+        from synod.metadata.space.pinned_copies import PinnedCopyCollector
 
         pins = self._db.pins
         if await pins.policy(self._db.newest_revision) is not None and await pins.is_maintainer():
@@ -160,8 +160,8 @@ class GarbageCollector:
         self, policy: Policy, expired_ms: int | None, report: Deletion, progress: Progress
     ) -> None:
         """Delete the traces that have expired or lost their experiment, and remove the files that no trace names."""
-        from replica.metadata.space.traces import TraceDeleter
-        from replica.metadata.traces.store import open_traces
+        from synod.metadata.space.traces import TraceDeleter
+        from synod.metadata.traces.store import open_traces
 
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
         deleter = TraceDeleter(traces, report, adopt=policy.adopt)
@@ -178,7 +178,7 @@ class GarbageCollector:
 
     def _remove_abandoned(self, store: str, policy: Policy, report: Deletion) -> None:
         """Remove the temporary files that killed processes have left where this store's files go. Blocks."""
-        from replica.metadata.storage.file_storage import StoredDirectory
+        from synod.metadata.storage.file_storage import StoredDirectory
 
         prefix, before_ms = self._keys.prefix.decode(), now_ms() - ABANDONED_MS
         own = [confined_directory(prefix).removesuffix("/")]
@@ -279,7 +279,7 @@ class GarbageCollector:
 
 def _uploads_in(root: str, store: str, policy: Policy) -> dict[bytes, _Upload]:
     """List a store's directory of a root. Blocks."""
-    from replica.metadata.storage.file_storage import StoredDirectory
+    from synod.metadata.storage.file_storage import StoredDirectory
 
     directory = StoredDirectory(root, f"{STORES}/{store}", policy.storage_options)
     uploads: dict[bytes, _Upload] = {}

@@ -7,15 +7,15 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 from replica.client import KeyValue
-from replica.datasets.content.errors import ContentError
-from replica.metadata.backend import Backend
-from replica.metadata.model import AnyObject, Artifact
-from replica.metadata.space.collector import Policy
-from replica.metadata.space.reports import Deletion, Size
-from replica.metadata.storage.file_paths import pinned_copy, pinned_directory
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.storage.pin_records import decode_copy
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.datasets.content.errors import ContentError
+from synod.metadata.backend import Backend
+from synod.metadata.model import AnyObject, Artifact
+from synod.metadata.space.collector import Policy
+from synod.metadata.space.reports import Deletion, Size
+from synod.metadata.storage.file_paths import pinned_copy, pinned_directory
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.pin_records import decode_copy
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 class PinnedCopyCollector:

@@ -11,11 +11,11 @@ import msgspec
 
 from replica.client import Range
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.file_tree import overlap
-from replica.metadata.attempts.legacy import is_resumed_since_deletion
-from replica.metadata.backend import Backend
-from replica.metadata.errors import MetadataError, WrongState, referenced
-from replica.metadata.model import (
+from synod.metadata.assets.file_tree import overlap
+from synod.metadata.attempts.legacy import is_resumed_since_deletion
+from synod.metadata.backend import Backend
+from synod.metadata.errors import MetadataError, WrongState, referenced
+from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
     EXPERIMENT,
@@ -32,10 +32,10 @@ from replica.metadata.model import (
     Execution,
     is_deleted,
 )
-from replica.metadata.objects.file_registry import lists_files, path_of
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_number
-from replica.metadata.storage.trace_keys import TraceKeys
+from synod.metadata.objects.file_registry import lists_files, path_of
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_number
+from synod.metadata.storage.trace_keys import TraceKeys
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 Refuse: TypeAlias = Literal["nothing", "models", "outputs"]

@@ -14,12 +14,12 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple
 
-from replica.metadata.attempts.forks import read_link
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import NotFound
-from replica.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, AnyObject, Artifact, Execution
-from replica.metadata.objects.input_records import (
+from synod.metadata.attempts.forks import read_link
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import NotFound
+from synod.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, AnyObject, Artifact, Execution
+from synod.metadata.objects.input_records import (
     OF_CHILD,
     PUBLISHED_IN_TAG,
     PUBLISHED_TYPES,
@@ -29,10 +29,10 @@ from replica.metadata.objects.input_records import (
     recorded_inputs,
     run_key,
 )
-from replica.metadata.objects.tags import split_tags
-from replica.metadata.space.planner import Step
-from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
+from synod.metadata.objects.tags import split_tags
+from synod.metadata.space.planner import Step
+from synod.metadata.storage.index_keys import entry_owner
+from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
 
 CONCURRENCY: Final = 32
 

@@ -8,11 +8,11 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.files.atomic_files import TEMPORARY_PREFIX
-from replica.metadata.assets.file_tree import overlap
-from replica.metadata.backend import BackendOwner
-from replica.metadata.objects.file_registry import Release
-from replica.metadata.space.garbage import FileGroup
-from replica.metadata.storage.file_paths import PARENTS, enclosing_paths, parse_path
+from synod.metadata.assets.file_tree import overlap
+from synod.metadata.backend import BackendOwner
+from synod.metadata.objects.file_registry import Release
+from synod.metadata.space.garbage import FileGroup
+from synod.metadata.storage.file_paths import PARENTS, enclosing_paths, parse_path
 
 
 async def read_deleted(metadata: BackendOwner, uri: str, revision: int) -> Callable[[str], bool]:

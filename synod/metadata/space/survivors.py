@@ -12,14 +12,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import logger
-from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import experiments_of
-from replica.metadata.lifecycle.trash import cause_of, find_taken_by_default, with_cause
-from replica.metadata.metrics.ranking import rank_metrics
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import logger
+from synod.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from synod.metadata.lifecycle.experiments import experiments_of
+from synod.metadata.lifecycle.trash import cause_of, find_taken_by_default, with_cause
+from synod.metadata.metrics.ranking import rank_metrics
+from synod.metadata.model import (
     ARTIFACT_URI,
     EXPERIMENT,
     MODEL_TYPE,
@@ -29,11 +29,11 @@ from replica.metadata.model import (
     Execution,
     is_deleted,
 )
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.space.planner import Step
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.space.planner import Step
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
 
 VERSION_BYTES_MAX: Final = OBJECT_BYTES_MAX - 4096
 """Leaves a version the space for a longer name or URI."""

@@ -8,18 +8,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from replica.datasets.content.errors import UnsafeName
-from replica.metadata.batching import IN_FLIGHT, map_concurrently
-from replica.metadata.model import now_ms
-from replica.metadata.space.reports import Deletion, Reason, Size
-from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.storage.id_scan import distinct_ids
-from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.model import TraceRecord
-from replica.metadata.traces.records import decode_links
-from replica.metadata.traces.store import TraceStore
+from synod.datasets.content.errors import UnsafeName
+from synod.metadata.batching import IN_FLIGHT, map_concurrently
+from synod.metadata.model import now_ms
+from synod.metadata.space.reports import Deletion, Reason, Size
+from synod.metadata.storage.database import reclaiming
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.id_scan import distinct_ids
+from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces.model import TraceRecord
+from synod.metadata.traces.records import decode_links
+from synod.metadata.traces.store import TraceStore
 
 UNCOMMITTED_MS: Final = 3_600_000
 """A younger file may belong to a transaction that has yet to commit, so gc leaves it whatever the grace period."""

@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.arguments import as_int
-from replica.metadata.backend import Backend
-from replica.metadata.model import (
+from synod.metadata.arguments import as_int
+from synod.metadata.backend import Backend
+from synod.metadata.model import (
     EXPERIMENT,
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
@@ -22,14 +22,14 @@ from replica.metadata.model import (
     Artifact,
     Execution,
 )
-from replica.metadata.objects.file_registry import MANIFEST, path_of
-from replica.metadata.space.checkpoints import superseded
-from replica.metadata.space.collector import ERRORS_MAX, GROUPS_IN_FLIGHT
-from replica.metadata.space.gc import GarbageCollector
-from replica.metadata.space.reports import ObjectUsage, Size, Usage
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.file_paths import FilePath, enclosing_paths
-from replica.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id
+from synod.metadata.objects.file_registry import MANIFEST, path_of
+from synod.metadata.space.checkpoints import superseded
+from synod.metadata.space.collector import ERRORS_MAX, GROUPS_IN_FLIGHT
+from synod.metadata.space.gc import GarbageCollector
+from synod.metadata.space.reports import ObjectUsage, Size, Usage
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.file_paths import FilePath, enclosing_paths
+from synod.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id
 
 _FILE_CATEGORIES: Final = {FILE_TYPE: "files of runs", MODEL_TYPE: "models", LOGGED_MODEL_TYPE: "models"}
 
@@ -110,7 +110,7 @@ class _Tally:
         if family == keys.objects:
             self._add_object(item)
         elif family == keys.traces:
-            from replica.metadata.traces.records import decode_record
+            from synod.metadata.traces.records import decode_record
 
             sizes = [batch.stored_size for batch in decode_record(item).batches]
             self._usage.files.setdefault("spans of traces", Size()).add(sizes)
@@ -152,7 +152,7 @@ class _Tally:
 
     async def _files_of(self, group: list[tuple[FilePath, Artifact]]) -> list[tuple[Artifact, int]]:
         """Return the size of each file of a group, with one artifact that needs it."""
-        from replica.metadata.storage.file_storage import StoredDirectory
+        from synod.metadata.storage.file_storage import StoredDirectory
 
         group.sort(key=lambda pair: pair[1].created)
         (path, oldest), errors = group[0], self._usage.garbage.errors

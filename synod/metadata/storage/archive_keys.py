@@ -5,8 +5,8 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable
 
-from replica.metadata.storage.file_paths import hash_path
-from replica.metadata.storage.keys import ArchiveSection, hexadecimal
+from synod.metadata.storage.file_paths import hash_path
+from synod.metadata.storage.keys import ArchiveSection, hexadecimal
 
 
 def name_blocks(section: bytes, blocks: Iterable[bytes], revision: int) -> dict[bytes, bytes]:

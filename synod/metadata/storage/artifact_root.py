@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord, console_url_problem, has_roots, read_root, write_root
 from replica.client.errors import Unavailable
-from replica.metadata.errors import InvalidValue, logger
-from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
-from replica.metadata.storage.file_paths import to_location
 from replica.system.platforms import native_path, now
+from synod.metadata.errors import InvalidValue, logger
+from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
+from synod.metadata.storage.file_paths import to_location
 
 if TYPE_CHECKING:
-    from replica.datasets.content.storage.console_client import ConsoleRoute
-    from replica.datasets.content.storage.console_files import ConsoleFiles
+    from synod.datasets.content.storage.console_client import ConsoleRoute
+    from synod.datasets.content.storage.console_files import ConsoleFiles
 
 CONSOLE_VARIABLE: Final = "SYNOD_CONSOLE"
 """URLs, separated by commas, that replace those in the record."""
@@ -127,7 +127,7 @@ class RootLocator:
         self, artifacts: str | os.PathLike[str] | None = None, storage_options: Mapping[str, Any] | None = None
     ) -> str:
         """Like `locate`, for writing at any path, which no console allows. Raises `InvalidValue`."""
-        from replica.datasets.content.storage.sources import Source
+        from synod.datasets.content.storage.sources import Source
 
         root, options = await self.locate(artifacts, storage_options, write=True)
         if root.startswith("file:") and Source(root, options).console is not None:
@@ -149,7 +149,7 @@ class RootLocator:
 
     def route(self, root: str, consoles: tuple[str, ...]) -> ConsoleRoute:
         """Return the route to a root with this connection's credential."""
-        from replica.datasets.content.storage.console_client import ConsoleRoute
+        from synod.datasets.content.storage.console_client import ConsoleRoute
 
         options = self._store.options.port_options()
         return ConsoleRoute(
@@ -164,8 +164,8 @@ class RootLocator:
     async def _options_for(
         self, record: RootRecord, given: Mapping[str, Any] | None, *, write: bool
     ) -> Mapping[str, Any] | None:
-        from replica.datasets.content.storage.console_files import ConsoleFiles
-        from replica.datasets.content.storage.sources import CONSOLE_OPTION
+        from synod.datasets.content.storage.console_files import ConsoleFiles
+        from synod.datasets.content.storage.sources import CONSOLE_OPTION
 
         route = self.route(record.root, consoles_of(record))
         if not record.root.startswith("file:") and (given or not route.consoles):
@@ -216,8 +216,8 @@ def _has_directory(route: ConsoleRoute) -> bool:
 
 def _sees_root(files: ConsoleFiles, *, write: bool) -> bool:
     """Return True if the directory of the root's name on this machine may be used as the root. Blocks."""
-    from replica.datasets.content.errors import ContentError
-    from replica.datasets.content.storage.console_client import ConsolesUnavailable
+    from synod.datasets.content.errors import ContentError
+    from synod.datasets.content.storage.console_client import ConsolesUnavailable
 
     route = files.client.route
     probe = Path(native_path(to_location(route.root)), PROBE_FILE)

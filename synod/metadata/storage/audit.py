@@ -11,9 +11,9 @@ from operator import attrgetter
 
 import msgspec
 
-from replica.metadata.arguments import as_int, id_of
-from replica.metadata.model import AuditRecord, Ref
-from replica.metadata.storage.database import Database
+from synod.metadata.arguments import as_int, id_of
+from synod.metadata.model import AuditRecord, Ref
+from synod.metadata.storage.database import Database
 
 _records = msgspec.msgpack.Decoder(AuditRecord)
 _REVISION = attrgetter("revision")

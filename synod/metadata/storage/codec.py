@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.errors import UnitTooLarge
-from replica.metadata.model import (
+from synod.metadata.errors import UnitTooLarge
+from synod.metadata.model import (
     OBJECT_BYTES_MAX,
     PURGED,
     RESERVED,
@@ -19,8 +19,8 @@ from replica.metadata.model import (
     OutputPosition,
     TypeDef,
 )
-from replica.metadata.storage.addresses import MARK, to_uri
-from replica.metadata.storage.keys import Keys, type_number
+from synod.metadata.storage.addresses import MARK, to_uri
+from synod.metadata.storage.keys import Keys, type_number
 
 _objects: msgspec.msgpack.Decoder[AnyObject] = msgspec.msgpack.Decoder(AnyObject)
 _types = msgspec.msgpack.Decoder(TypeDef)

@@ -43,20 +43,20 @@ from replica.kv.operations import (
     WhoAmI,
     prefix_end,
 )
-from replica.metadata.arguments import as_int, as_text, storable_text
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue, NeedsTotalOrder, TeamRemoved, UnknownProperty, WrongLayout, logger
-from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
-from replica.metadata.storage.artifact_root import RootLocator
-from replica.metadata.storage.caches import StoreCaches
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
-from replica.metadata.storage.past_states import record_past_states
-from replica.metadata.storage.pins import PinReader
-from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
-from replica.metadata.storage.serials import SerialAllocator
-from replica.metadata.storage.team_prefixes import find_mistake
-from replica.metadata.storage.transaction import OPERATIONS_MAX, Arrival, AttemptOutdated, TransactionBuilder
+from synod.metadata.arguments import as_int, as_text, storable_text
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue, NeedsTotalOrder, TeamRemoved, UnknownProperty, WrongLayout, logger
+from synod.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
+from synod.metadata.storage.artifact_root import RootLocator
+from synod.metadata.storage.caches import StoreCaches
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
+from synod.metadata.storage.past_states import record_past_states
+from synod.metadata.storage.pins import PinReader
+from synod.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
+from synod.metadata.storage.serials import SerialAllocator
+from synod.metadata.storage.team_prefixes import find_mistake
+from synod.metadata.storage.transaction import OPERATIONS_MAX, Arrival, AttemptOutdated, TransactionBuilder
 
 R = TypeVar("R")
 

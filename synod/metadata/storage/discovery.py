@@ -18,9 +18,9 @@ from replica.client import AsyncStore, Range
 from replica.client.errors import PermissionDenied, Unsupported
 from replica.client.ranges import PAGE_KEYS_MAX, successor
 from replica.kv.operations import Ranged, prefix_end
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.keys import PREFIX_BYTES_MAX, Keys
-from replica.metadata.storage.reads import read_keys
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.keys import PREFIX_BYTES_MAX, Keys
+from synod.metadata.storage.reads import read_keys
 
 _LAYOUT: Final = b"layout"
 _COMPANIONS: Final = (b"summarised", b"types")

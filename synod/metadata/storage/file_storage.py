@@ -9,15 +9,15 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from replica.datasets.content.errors import ContentError, Unavailable
-from replica.datasets.content.manifest import Manifest
-from replica.datasets.content.publishing.digests import for_each
-from replica.datasets.content.storage import remote
-from replica.datasets.content.storage.sources import Source
 from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
-from replica.metadata.model import now_ms
-from replica.metadata.storage.file_paths import STORES
 from replica.system.platforms import native_path
+from synod.datasets.content.errors import ContentError, Unavailable
+from synod.datasets.content.manifest import Manifest
+from synod.datasets.content.publishing.digests import for_each
+from synod.datasets.content.storage import remote
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.model import now_ms
+from synod.metadata.storage.file_paths import STORES
 
 
 class StoredFile(NamedTuple):

@@ -9,9 +9,9 @@ from typing import Final
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import Range, prefix_end
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import hexadecimal, id_range, leading_id, trailing_id, type_range
-from replica.metadata.storage.reads import FETCHES_MAX
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import hexadecimal, id_range, leading_id, trailing_id, type_range
+from synod.metadata.storage.reads import FETCHES_MAX
 
 SKIPPED_KEYS_MAX: Final = 32
 """Keys of other objects that are worth reading to save one object's request."""

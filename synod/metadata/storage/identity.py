@@ -12,11 +12,11 @@ import secrets
 from replica.client import Compare, Get, Put
 from replica.client.port import scheme_of
 from replica.kv.operations import Got, Transacted, Transaction
-from replica.metadata.identifiers import MODEL_PREFIX
-from replica.metadata.model import AnyObject
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import hash_path, prefix_tag
 from replica.system.platforms import home
+from synod.metadata.identifiers import MODEL_PREFIX
+from synod.metadata.model import AnyObject
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_paths import hash_path, prefix_tag
 
 
 class StoreIdentity:

@@ -13,11 +13,11 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
-from replica.metadata.arguments import as_text, one_of
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
-from replica.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
-from replica.metadata.storage.index_keys import encode_value, rank_of
+from synod.metadata.arguments import as_text, one_of
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
+from synod.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
+from synod.metadata.storage.index_keys import encode_value, rank_of
 
 LAYOUT_2: Final = 2
 """Adds metric summaries. No store is upgraded beyond it implicitly."""

@@ -18,8 +18,8 @@ from cachetools import LRUCache
 from replica.client import KeyValue, Range
 from replica.client.errors import Compacted
 from replica.kv.operations import Ranged
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.keys import trailing_id
 
 T = TypeVar("T")
 

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue, Put
-from replica.metadata.storage.keys import Keys, trailing_id
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.keys import Keys, trailing_id
+from synod.metadata.storage.transaction import TransactionBuilder
 
 DELETED_STATES_MAX: Final = 1000
 """Records in one range deletion. A longer history is deleted after its object, with its points."""

@@ -22,10 +22,10 @@ import msgspec
 
 from replica.access.teams import protected_keys
 from replica.client import KeyValue
-from replica.metadata.model import PROMPT_TAG, Artifact, Asset, Promotion, ProtectionRule, asset_name_of
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import encode_text, hexadecimal
 from replica.text.asset_names import split_name
+from synod.metadata.model import PROMPT_TAG, Artifact, Asset, Promotion, ProtectionRule, asset_name_of
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.keys import encode_text, hexadecimal
 
 FORMAT: Final = 1
 

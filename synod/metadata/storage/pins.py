@@ -17,8 +17,8 @@ from replica.client import AsyncStore, KeyValue
 from replica.client.auth import LEVEL_5
 from replica.client.errors import Unsupported
 from replica.kv.operations import Identity, WhoAmI, prefix_end
-from replica.metadata.errors import NotFound, Protected, WrongLayout
-from replica.metadata.model import (
+from synod.metadata.errors import NotFound, Protected, WrongLayout
+from synod.metadata.model import (
     ACTIVE_STAGES,
     DETAILS_PROPERTY,
     MODEL_STAGE_TAG,
@@ -28,9 +28,9 @@ from replica.metadata.model import (
     Asset,
     ProtectionRule,
 )
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import Keys
-from replica.metadata.storage.pin_records import (
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.keys import Keys
+from synod.metadata.storage.pin_records import (
     CONTENT_TAGS,
     FORMAT,
     CopyRecord,
@@ -45,7 +45,7 @@ from replica.metadata.storage.pin_records import (
     decode_policy,
     fingerprint,
 )
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import TransactionBuilder
 
 T = TypeVar("T", bound=AnyObject)
 

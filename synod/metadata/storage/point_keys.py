@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from replica.metadata.storage.keys import CONVERTED, Keys, hexadecimal
+from synod.metadata.storage.keys import CONVERTED, Keys, hexadecimal
 
 _STEP_BIAS: Final = 1 << 48
 _SUFFIX_BYTES: Final = 38

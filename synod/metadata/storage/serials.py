@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from replica.kv.operations import Added
-from replica.metadata.model import SERIAL_BITS
+from synod.metadata.model import SERIAL_BITS
 
 BLOCK_SERIALS: Final = 256
 """Serial numbers allocated at once. Those that a client does not use are wasted."""

@@ -8,7 +8,7 @@ from replica.access.teams import ROOT_PREFIX, is_team_name, team_prefix
 from replica.client import AsyncStore
 from replica.client.errors import PermissionDenied, Unsupported
 from replica.client.teams import teams_of
-from replica.metadata.storage.keys import Keys
+from synod.metadata.storage.keys import Keys
 
 
 def intended_team(prefix: str) -> str:

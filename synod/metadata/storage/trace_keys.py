@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.keys import Keys, hexadecimal
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.keys import Keys, hexadecimal
 
 ID_BYTES_MAX: Final = 200
 TIME_MS_MAX: Final = 253_402_300_799_999

@@ -27,10 +27,10 @@ from replica.kv.operations import (
     Transaction,
     prefix_end,
 )
-from replica.metadata.errors import UnitTooLarge, missing_object
-from replica.metadata.storage.keys import Keys
-from replica.metadata.storage.pin_records import RegistryChange
-from replica.metadata.storage.reads import ReadSet, read_keys, read_snapshot
+from synod.metadata.errors import UnitTooLarge, missing_object
+from synod.metadata.storage.keys import Keys
+from synod.metadata.storage.pin_records import RegistryChange
+from synod.metadata.storage.reads import ReadSet, read_keys, read_snapshot
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 """Maximum number of conditions and writes in one transaction."""

@@ -13,15 +13,15 @@ from msgspec.structs import replace
 from replica.access.teams import team_prefix
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
-from replica.datasets.content.errors import NoData
-from replica.datasets.content.storage import remote
-from replica.datasets.content.storage.console_files import LIST_TIMEOUT_S, ConsoleFiles
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.maintenance import to_root
-from replica.metadata.storage.addresses import ROOT_VARIABLE
-from replica.metadata.storage.artifact_root import PROBE_FILE, RootLocator, consoles_of
-from replica.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
-from replica.metadata.storage.file_storage import StoredDirectory
+from synod.datasets.content.errors import NoData
+from synod.datasets.content.storage import remote
+from synod.datasets.content.storage.console_files import LIST_TIMEOUT_S, ConsoleFiles
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.maintenance import to_root
+from synod.metadata.storage.addresses import ROOT_VARIABLE
+from synod.metadata.storage.artifact_root import PROBE_FILE, RootLocator, consoles_of
+from synod.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
 
 
 class FileUsage(NamedTuple):

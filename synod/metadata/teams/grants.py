@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from replica.access.teams import maintainer_role, team_roles
 from replica.client.auth import ALL_KEYS, AsyncAuth, AuthRecords, KeyRanges, Permission, Token
 from replica.kv.operations import prefix_end
-from replica.metadata.teams.usage import owned_prefixes
+from synod.metadata.teams.usage import owned_prefixes
 
 
 class Grants(msgspec.Struct, kw_only=True):

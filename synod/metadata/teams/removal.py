@@ -16,16 +16,16 @@ from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
 from replica.client.errors import Compacted
 from replica.client.ranges import successor
-from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.storage.artifact_root import RootLocator
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.discovery import find_prefixes
-from replica.metadata.storage.file_paths import parse_path, to_location
-from replica.metadata.storage.identity import StoreIdentity
-from replica.metadata.storage.keys import Keys
-from replica.metadata.teams.files import DirectFiles, FileUsage, ServedFiles, locate_files
-from replica.metadata.teams.grants import Grants, find_grants, revoke_grants
-from replica.metadata.teams.usage import owned_prefixes, scan_keys
+from synod.metadata.errors import NotFound, WrongState
+from synod.metadata.storage.artifact_root import RootLocator
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.storage.file_paths import parse_path, to_location
+from synod.metadata.storage.identity import StoreIdentity
+from synod.metadata.storage.keys import Keys
+from synod.metadata.teams.files import DirectFiles, FileUsage, ServedFiles, locate_files
+from synod.metadata.teams.grants import Grants, find_grants, revoke_grants
+from synod.metadata.teams.usage import owned_prefixes, scan_keys
 
 TOMBSTONES: Final = ".synod-removed-teams/"
 _BEGUN: Final = b"begun"

@@ -6,13 +6,13 @@ from typing import Final
 
 from mlflow.entities import ViewType
 
-from replica.metadata.lifecycle.trash import find_other_home
-from replica.metadata.mlflow.entities import ACTIVE, to_pairs
-from replica.metadata.mlflow.validation import EXPERIMENT_TAG_CHARACTERS_MAX
-from replica.metadata.model import DEFAULT_EXPERIMENT, AnyObject, Context, is_deleted
-from replica.metadata.to_mlflow.limits import fit_pairs, property_tags
-from replica.metadata.to_mlflow.source import SourceStore, uid_of
-from replica.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
+from synod.metadata.lifecycle.trash import find_other_home
+from synod.metadata.mlflow.entities import ACTIVE, to_pairs
+from synod.metadata.mlflow.validation import EXPERIMENT_TAG_CHARACTERS_MAX
+from synod.metadata.model import DEFAULT_EXPERIMENT, AnyObject, Context, is_deleted
+from synod.metadata.to_mlflow.limits import fit_pairs, property_tags
+from synod.metadata.to_mlflow.source import SourceStore, uid_of
+from synod.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
 
 FALLBACK_NAME: Final = "Default"
 

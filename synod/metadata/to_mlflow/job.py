@@ -10,18 +10,18 @@ from typing import Final, TypeVar
 from mlflow.exceptions import MlflowException
 
 from replica.client import SynodError
-from replica.metadata.mlflow.models.entities import RegisteredModel
-from replica.metadata.model import Object
-from replica.metadata.space.reports import Progress
-from replica.metadata.storage.holds import HOLD_TTL_S, new_hold_id
-from replica.metadata.sync import Metadata
-from replica.metadata.to_mlflow.experiments import ExperimentCopier
-from replica.metadata.to_mlflow.logged_models import LoggedModelCopier
-from replica.metadata.to_mlflow.registry import RegistryCopier
-from replica.metadata.to_mlflow.report import ExportReport
-from replica.metadata.to_mlflow.runs import RunCopier
-from replica.metadata.to_mlflow.source import SourceStore
-from replica.metadata.to_mlflow.target import TargetServer
+from synod.metadata.mlflow.models.entities import RegisteredModel
+from synod.metadata.model import Object
+from synod.metadata.space.reports import Progress
+from synod.metadata.storage.holds import HOLD_TTL_S, new_hold_id
+from synod.metadata.sync import Metadata
+from synod.metadata.to_mlflow.experiments import ExperimentCopier
+from synod.metadata.to_mlflow.logged_models import LoggedModelCopier
+from synod.metadata.to_mlflow.registry import RegistryCopier
+from synod.metadata.to_mlflow.report import ExportReport
+from synod.metadata.to_mlflow.runs import RunCopier
+from synod.metadata.to_mlflow.source import SourceStore
+from synod.metadata.to_mlflow.target import TargetServer
 
 T = TypeVar("T", bound=Object | RegisteredModel)
 

@@ -12,9 +12,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from replica.metadata.mlflow.validation import KEY_CHARACTERS_MAX
-from replica.metadata.model import DETAILS_PROPERTY, RESERVED
-from replica.metadata.objects.file_registry import MANIFEST
+from synod.metadata.mlflow.validation import KEY_CHARACTERS_MAX
+from synod.metadata.model import DETAILS_PROPERTY, RESERVED
+from synod.metadata.objects.file_registry import MANIFEST
 
 Note: TypeAlias = Callable[[str], None]
 

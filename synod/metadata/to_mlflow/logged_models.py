@@ -8,17 +8,17 @@ from typing import Any, Final
 
 from mlflow import entities
 
-from replica.datasets.content import NoData
-from replica.metadata.batching import batched
-from replica.metadata.mlflow.entities import Metric
-from replica.metadata.mlflow.models.mapping import VERSIONS_TAG
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, asset_name_of
-from replica.metadata.objects.file_registry import lists_files
-from replica.metadata.to_mlflow.experiments import ExperimentCopier
-from replica.metadata.to_mlflow.limits import fingerprint, fit_digest
-from replica.metadata.to_mlflow.runs import RunCopy
-from replica.metadata.to_mlflow.source import SourceStore, SourceVersion, fingerprint_files, uid_of
-from replica.metadata.to_mlflow.target import (
+from synod.datasets.content import NoData
+from synod.metadata.batching import batched
+from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.models.mapping import VERSIONS_TAG
+from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, asset_name_of
+from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.to_mlflow.experiments import ExperimentCopier
+from synod.metadata.to_mlflow.limits import fingerprint, fit_digest
+from synod.metadata.to_mlflow.runs import RunCopy
+from synod.metadata.to_mlflow.source import SourceStore, SourceVersion, fingerprint_files, uid_of
+from synod.metadata.to_mlflow.target import (
     DATA_TAG,
     FILES_TAG,
     POINTS_PER_BATCH,

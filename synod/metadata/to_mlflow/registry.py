@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from replica.metadata.assets.models import is_prompt
-from replica.metadata.mlflow.models.entities import RegisteredModel
-from replica.metadata.model import RESERVED
-from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.to_mlflow.limits import fit_pairs, property_tags
-from replica.metadata.to_mlflow.logged_models import LoggedModelCopier
-from replica.metadata.to_mlflow.runs import RunCopy
-from replica.metadata.to_mlflow.source import SourceStore, SourceVersion, uid_of
-from replica.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
+from synod.metadata.assets.models import is_prompt
+from synod.metadata.mlflow.models.entities import RegisteredModel
+from synod.metadata.model import RESERVED
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.to_mlflow.limits import fit_pairs, property_tags
+from synod.metadata.to_mlflow.logged_models import LoggedModelCopier
+from synod.metadata.to_mlflow.runs import RunCopy
+from synod.metadata.to_mlflow.source import SourceStore, SourceVersion, uid_of
+from synod.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
 
 PLACEHOLDER: Final = "placeholder"
 TAG_CHARACTERS_MAX: Final = 100_000

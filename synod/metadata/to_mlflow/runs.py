@@ -10,13 +10,13 @@ import msgspec
 from mlflow import entities
 from mlflow.exceptions import MlflowException
 
-from replica.metadata.batching import batched
-from replica.metadata.identifiers import PARENT_TAG
-from replica.metadata.mlflow.entities import ACTIVE, Run
-from replica.metadata.mlflow.validation import TAG_CHARACTERS_MAX
-from replica.metadata.model import RESERVED, Execution
-from replica.metadata.to_mlflow.experiments import ExperimentCopier
-from replica.metadata.to_mlflow.limits import (
+from synod.metadata.batching import batched
+from synod.metadata.identifiers import PARENT_TAG
+from synod.metadata.mlflow.entities import ACTIVE, Run
+from synod.metadata.mlflow.validation import TAG_CHARACTERS_MAX
+from synod.metadata.model import RESERVED, Execution
+from synod.metadata.to_mlflow.experiments import ExperimentCopier
+from synod.metadata.to_mlflow.limits import (
     PARAM_CHARACTERS_MAX,
     fingerprint,
     fit_digest,
@@ -25,8 +25,8 @@ from replica.metadata.to_mlflow.limits import (
     point_key,
     property_tags,
 )
-from replica.metadata.to_mlflow.source import SourceStore, fingerprint_files, uid_of
-from replica.metadata.to_mlflow.target import (
+from synod.metadata.to_mlflow.source import SourceStore, fingerprint_files, uid_of
+from synod.metadata.to_mlflow.target import (
     DATA_TAG,
     FILES_TAG,
     POINTS_PER_BATCH,

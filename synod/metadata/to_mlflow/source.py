@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import NamedTuple, TypeAlias, TypeVar
 
 from replica.client import AsyncStore
-from replica.metadata.assets.models import is_registered
-from replica.metadata.attempts.records import read_attempts
-from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import read_experiments_of_all
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Run
-from replica.metadata.mlflow.models.entities import LoggedModel, ModelVersion, RegisteredModel
-from replica.metadata.model import (
+from synod.metadata.assets.models import is_registered
+from synod.metadata.attempts.records import read_attempts
+from synod.metadata.errors import NotFound
+from synod.metadata.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Run
+from synod.metadata.mlflow.models.entities import LoggedModel, ModelVersion, RegisteredModel
+from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     EXPERIMENT,
     FILE_TYPE,
@@ -30,13 +30,13 @@ from replica.metadata.model import (
     Execution,
     is_deleted,
 )
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.id_scan import distinct_ids
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.sync import Metadata
-from replica.metadata.to_mlflow.limits import fingerprint
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.id_scan import distinct_ids
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.sync import Metadata
+from synod.metadata.to_mlflow.limits import fingerprint
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
 
 R = TypeVar("R")
 

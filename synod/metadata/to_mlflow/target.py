@@ -9,10 +9,10 @@ from typing import Any, Final
 import mlflow
 from mlflow.exceptions import MlflowException
 
-from replica.datasets.content import ContentError
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.to_mlflow.limits import Note
-from replica.metadata.to_mlflow.report import ExportReport
+from synod.datasets.content import ContentError
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.to_mlflow.limits import Note
+from synod.metadata.to_mlflow.report import ExportReport
 
 OWN_TAGS: Final = "synod.export."
 UID_TAG: Final = OWN_TAGS + "uid"

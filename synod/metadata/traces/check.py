@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from replica.datasets.content.errors import ContentError
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.database import Database
-from replica.metadata.traces.files import TraceFiles
-from replica.metadata.traces.model import SpanBatch
-from replica.metadata.traces.records import TraceTable, decode_record
+from synod.datasets.content.errors import ContentError
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.database import Database
+from synod.metadata.traces.files import TraceFiles
+from synod.metadata.traces.model import SpanBatch
+from synod.metadata.traces.records import TraceTable, decode_record
 
 
 async def record_faults(db: Database, revision: int) -> AsyncIterator[str]:

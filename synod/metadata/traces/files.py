@@ -19,18 +19,18 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.publishing.digests import for_each
-from replica.datasets.content.publishing.file_store import write_chunks
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
-from replica.datasets.content.storage.remote import write_bytes
-from replica.datasets.content.storage.sources import Source
 from replica.files.atomic_files import flush_directory
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.traces.model import Span, SpanBatch, TraceRecord
+from synod.datasets.content.errors import ContentError, NoData, UnsafeName
+from synod.datasets.content.publishing.digests import for_each
+from synod.datasets.content.publishing.file_store import write_chunks
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.datasets.content.storage.remote import write_bytes
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.traces.model import Span, SpanBatch, TraceRecord
 
 TRACE_BYTES_MAX: Final = 128 << 20
 """Of all spans of one trace, as JSON."""

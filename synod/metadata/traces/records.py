@@ -13,12 +13,12 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import now_ms
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.trace_keys import TIME_MS_MAX, TraceKeys, pointer_to, position
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.model import MODEL_ID, NAME_TAG, SESSION, SOURCE_RUN, USER, TraceInfo, TraceRecord
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import now_ms
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.trace_keys import TIME_MS_MAX, TraceKeys, pointer_to, position
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces.model import MODEL_ID, NAME_TAG, SESSION, SOURCE_RUN, USER, TraceInfo, TraceRecord
 
 RECORD_BYTES_MAX: Final = 1 << 20
 

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from replica.kv.operations import prefix_end
-from replica.metadata.storage.file_paths import STORES, hash_path
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.files import UPLOADED_SPANS
-from replica.metadata.traces.model import TraceRecord
-from replica.metadata.traces.store import TraceStore
+from synod.metadata.storage.file_paths import STORES, hash_path
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces.files import UPLOADED_SPANS
+from synod.metadata.traces.model import TraceRecord
+from synod.metadata.traces.store import TraceStore
 
 _SPANS_PATH: Final = re.compile(rf"{STORES}/[^/]+/traces/files/t-([^/]+)/{re.escape(UPLOADED_SPANS)}")
 

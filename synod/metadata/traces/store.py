@@ -13,15 +13,15 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from replica.client.errors import NotCommitted
-from replica.datasets.content.errors import ContentError, NoData
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS, TraceFiles, digest_of, merge_spans
-from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
-from replica.metadata.traces.records import TraceTable, decode_record
+from synod.datasets.content.errors import ContentError, NoData
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS, TraceFiles, digest_of, merge_spans
+from synod.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
+from synod.metadata.traces.records import TraceTable, decode_record
 
 Change: TypeAlias = Callable[[TransactionBuilder, TraceRecord | None], Awaitable[TraceRecord | None]]
 """Given a trace's record, returns the new one; None stands for no trace. It may be called repeatedly."""

@@ -14,7 +14,7 @@ from replica.client.forking import GUARD
 from replica.client.options import Options
 from replica.client.port import scheme_of
 from replica.client.sync.late_lock import LateBoundLock
-from replica.metadata.tracking.file_stores import FILE_STORES
+from synod.metadata.tracking.file_stores import FILE_STORES
 
 R = TypeVar("R")
 

@@ -10,11 +10,11 @@ from typing import Final
 
 from replica.access.teams import team_of_prefix
 from replica.client.errors import SynodError
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.storage.artifact_root import CONSOLE_VARIABLE
-from replica.metadata.tracking.processes.uncaught import ipython_shell
 from replica.text.output import html_text, printable
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.storage.artifact_root import CONSOLE_VARIABLE
+from synod.metadata.tracking.processes.uncaught import ipython_shell
 
 DEFAULT_CONSOLE: Final = "http://127.0.0.1:8400"
 """Where ``synod console`` listens by default."""

@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import Begin
-from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import Artifact, Context, Execution, Ref
-from replica.metadata.objects.params import put_params
-from replica.metadata.objects.tags import GivenTags, convert_tags
-from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.tracking.capture.system_metrics import SystemMonitor
-from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.run import Run, run_config
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.starter import RunSpec
+from synod.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import Begin
+from synod.metadata.metrics.points import validate_step
+from synod.metadata.model import Artifact, Context, Execution, Ref
+from synod.metadata.objects.params import put_params
+from synod.metadata.objects.tags import GivenTags, convert_tags
+from synod.metadata.properties import validate_custom, validate_name
+from synod.metadata.tracking.capture.system_metrics import SystemMonitor
+from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.run import Run, run_config
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.starter import RunSpec
 
 TTL_S: Final = 10.0
 """The default time to live of a run's lease."""

@@ -19,28 +19,28 @@ import msgspec
 from replica.client import Options
 from replica.client.artifact_roots import is_cluster_url
 from replica.client.errors import Closed
-from replica.datasets.interfaces import OpenedVersion
-from replica.metadata.arguments import as_dict, as_text, id_of
-from replica.metadata.assets.aliases import model_aliases
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
-from replica.metadata.metrics.names import flatten_metric
-from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact, Best, Ref, now_ms
-from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
-from replica.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
-from replica.metadata.properties import validate_custom
-from replica.metadata.scores.call_order import NO_CALL
-from replica.metadata.scores.origins import origins_of_copy
-from replica.metadata.scores.version_series import MODEL_METRICS_MAX
-from replica.metadata.space.deleter import validate_keep_best, validate_retention
-from replica.metadata.storage.addresses import artifact_location
-from replica.metadata.storage.artifact_root import RootAccess, named_target
-from replica.metadata.tracking.artifacts.file_copies import FileCopies
-from replica.metadata.tracking.artifacts.file_queue import FileQueue
-from replica.metadata.tracking.artifacts.files import (
+from synod.datasets.interfaces import OpenedVersion
+from synod.metadata.arguments import as_dict, as_text, id_of
+from synod.metadata.assets.aliases import model_aliases
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
+from synod.metadata.metrics.names import flatten_metric
+from synod.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact, Best, Ref, now_ms
+from synod.metadata.objects.params import PARAMS_MAX, batches, flatten
+from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
+from synod.metadata.properties import validate_custom
+from synod.metadata.scores.call_order import NO_CALL
+from synod.metadata.scores.origins import origins_of_copy
+from synod.metadata.scores.version_series import MODEL_METRICS_MAX
+from synod.metadata.space.deleter import validate_keep_best, validate_retention
+from synod.metadata.storage.addresses import artifact_location
+from synod.metadata.storage.artifact_root import RootAccess, named_target
+from synod.metadata.tracking.artifacts.file_copies import FileCopies
+from synod.metadata.tracking.artifacts.file_queue import FileQueue
+from synod.metadata.tracking.artifacts.files import (
     StorageUnreachable,
     UnusableSource,
     UploadFailed,
@@ -49,13 +49,13 @@ from replica.metadata.tracking.artifacts.files import (
     store_files,
     validate_artifact_name,
 )
-from replica.metadata.tracking.artifacts.images import sole_element
-from replica.metadata.tracking.artifacts.media import MediaEncoder
-from replica.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
-from replica.metadata.tracking.saved_versions import SavedVersions
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
-from replica.metadata.tracking.spooling.spool import LogKind, LogWriter
+from synod.metadata.tracking.artifacts.images import sole_element
+from synod.metadata.tracking.artifacts.media import MediaEncoder
+from synod.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
+from synod.metadata.tracking.saved_versions import SavedVersions
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
+from synod.metadata.tracking.spooling.spool import LogKind, LogWriter
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5

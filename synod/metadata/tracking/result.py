@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from replica.metadata.arguments import as_dict, as_text, path_to_text
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
-from replica.metadata.lifecycle.records import Begin, End
-from replica.metadata.model import COMPLETE, Kind
-from replica.metadata.properties import (
+from synod.metadata.arguments import as_dict, as_text, path_to_text
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
+from synod.metadata.lifecycle.records import Begin, End
+from synod.metadata.model import COMPLETE, Kind
+from synod.metadata.properties import (
     PROPERTIES_MAX,
     validate_custom,
     validate_json,
     validate_name,
     validate_properties,
 )
-from replica.metadata.tracking.upload.flusher import Flusher
+from synod.metadata.tracking.upload.flusher import Flusher
 
 
 class DeclaredResult:

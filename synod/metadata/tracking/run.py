@@ -12,23 +12,23 @@ from types import TracebackType
 from typing import Any, Final, Self, overload
 
 from replica.client import AsyncStore, Options
-from replica.metadata.arguments import storable_text
-from replica.metadata.backend import Backend, BackendOwner
-from replica.metadata.delegation import delegate, facade
-from replica.metadata.errors import InvalidValue, WrongState
-from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, RUNNING, Artifact, Execution
-from replica.metadata.objects.input_records import enter_run, run_key
-from replica.metadata.tracking.artifacts.file_queue import FileQueue
-from replica.metadata.tracking.capture.output_capture import OutputCapture
-from replica.metadata.tracking.links import find_console, html_link, run_url
-from replica.metadata.tracking.processes.failures import as_exception
-from replica.metadata.tracking.processes.owner import Owner
-from replica.metadata.tracking.processes.worker import Participant, RunHandle, Worker
-from replica.metadata.tracking.recorder import Recorder, RunConfig
-from replica.metadata.tracking.result import DeclaredResult
-from replica.metadata.tracking.starter import RunSpec, RunStarter
 from replica.text.output import html_text, printable
+from synod.metadata.arguments import storable_text
+from synod.metadata.backend import Backend, BackendOwner
+from synod.metadata.delegation import delegate, facade
+from synod.metadata.errors import InvalidValue, WrongState
+from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
+from synod.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, RUNNING, Artifact, Execution
+from synod.metadata.objects.input_records import enter_run, run_key
+from synod.metadata.tracking.artifacts.file_queue import FileQueue
+from synod.metadata.tracking.capture.output_capture import OutputCapture
+from synod.metadata.tracking.links import find_console, html_link, run_url
+from synod.metadata.tracking.processes.failures import as_exception
+from synod.metadata.tracking.processes.owner import Owner
+from synod.metadata.tracking.processes.worker import Participant, RunHandle, Worker
+from synod.metadata.tracking.recorder import Recorder, RunConfig
+from synod.metadata.tracking.result import DeclaredResult
+from synod.metadata.tracking.starter import RunSpec, RunStarter
 
 NOT_STARTED: Final = "<Synod run, not started>"
 

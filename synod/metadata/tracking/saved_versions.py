@@ -11,14 +11,14 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, may_count_batches
-from replica.metadata.model import KEEP_BEST_PROPERTY
-from replica.metadata.scores.call_order import CallOrder
-from replica.metadata.scores.intervals import INTERVALS_PROPERTY
-from replica.metadata.scores.keep_best_check import KeepBestCheck
-from replica.metadata.scores.later_values import LaterValues, note_next_step
-from replica.metadata.scores.version_series import STEPS_MAX, SavedVersion, VersionSeries
-from replica.metadata.tracking.spooling.records import Checkpoint
+from synod.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, may_count_batches
+from synod.metadata.model import KEEP_BEST_PROPERTY
+from synod.metadata.scores.call_order import CallOrder
+from synod.metadata.scores.intervals import INTERVALS_PROPERTY
+from synod.metadata.scores.keep_best_check import KeepBestCheck
+from synod.metadata.scores.later_values import LaterValues, note_next_step
+from synod.metadata.scores.version_series import STEPS_MAX, SavedVersion, VersionSeries
+from synod.metadata.tracking.spooling.records import Checkpoint
 
 
 class FinalMetrics(dict[str, Any]):

@@ -14,24 +14,24 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import SynodError
-from replica.metadata.attempts.creation import create_run, prepare_run
-from replica.metadata.attempts.records import NO_FENCE
-from replica.metadata.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
-from replica.metadata.lifecycle.states import read_owned_run
-from replica.metadata.model import Execution, now_ms
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.tracking.capture.system_metrics import SystemMonitor
-from replica.metadata.tracking.processes.heartbeat import Heartbeat
-from replica.metadata.tracking.processes.independent import is_alone
-from replica.metadata.tracking.processes.owner import Owner
-from replica.metadata.tracking.processes.ranks import is_worker, wait_to_join
-from replica.metadata.tracking.processes.worker import Participant, RunHandle
-from replica.metadata.tracking.recorder import RunConfig
-from replica.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S
-from replica.metadata.tracking.upload.handover import find_live_spool, recover_attempts
+from synod.metadata.attempts.creation import create_run, prepare_run
+from synod.metadata.attempts.records import NO_FENCE
+from synod.metadata.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
+from synod.metadata.lifecycle.states import read_owned_run
+from synod.metadata.model import Execution, now_ms
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.tracking.capture.system_metrics import SystemMonitor
+from synod.metadata.tracking.processes.heartbeat import Heartbeat
+from synod.metadata.tracking.processes.independent import is_alone
+from synod.metadata.tracking.processes.owner import Owner
+from synod.metadata.tracking.processes.ranks import is_worker, wait_to_join
+from synod.metadata.tracking.processes.worker import Participant, RunHandle
+from synod.metadata.tracking.recorder import RunConfig
+from synod.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S
+from synod.metadata.tracking.upload.handover import find_live_spool, recover_attempts
 
 
 class RunSpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,10 +6,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from replica.client.port import PortOptions, open_port, scheme_of
-from replica.metadata.errors import InvalidValue, NotFound, WrongState
-from replica.metadata.tracking.local import ADDRESS_FILE, LOCK_FILE
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock
 from replica.ownership.process import Liveness, ProcessRecord
+from synod.metadata.errors import InvalidValue, NotFound, WrongState
+from synod.metadata.tracking.local import ADDRESS_FILE, LOCK_FILE
 
 
 def take_over(url: str) -> ProcessRecord | None:

@@ -1,7 +1,7 @@
-"""Names that earlier releases exported from `replica.metadata.transfer`."""
+"""Names that earlier releases exported from `synod.metadata.transfer`."""
 
-from replica.metadata.transfer.importer import import_records
-from replica.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.importer import import_records
+from synod.metadata.transfer.report import ImportReport
 
 Brought = ImportReport
 bring = import_records

@@ -14,12 +14,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.beginnings import read_beginning
-from replica.metadata.attempts.copy_merge import AttemptMerge
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.legacy import guess_exported_attempts
-from replica.metadata.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
-from replica.metadata.attempts.records import (
+from synod.metadata.attempts.beginnings import read_beginning
+from synod.metadata.attempts.copy_merge import AttemptMerge
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.attempts.legacy import guess_exported_attempts
+from synod.metadata.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
+from synod.metadata.attempts.records import (
     CREATOR,
     NO_FENCE,
     SUPERSEDED,
@@ -28,14 +28,14 @@ from replica.metadata.attempts.records import (
     in_order,
     with_creator,
 )
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import Launch
-from replica.metadata.objects.puts import ENDED
-from replica.metadata.storage.codec import encode
-from replica.metadata.transfer.provenance import UNKNOWN_STEP, Provenance, inherited
-from replica.metadata.transfer.records import (
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import Launch
+from synod.metadata.objects.puts import ENDED
+from synod.metadata.storage.codec import encode
+from synod.metadata.transfer.provenance import UNKNOWN_STEP, Provenance, inherited
+from synod.metadata.transfer.records import (
     AttemptNote,
     AttemptRecord,
     HiddenFile,

@@ -15,8 +15,8 @@ from contextlib import suppress
 
 import msgspec
 
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import (
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.model import (
     DELETED_PROPERTY,
     DRAFT,
     FIRST_VERSION,
@@ -27,14 +27,14 @@ from replica.metadata.model import (
     Version,
     is_deleted,
 )
-from replica.metadata.objects.tags import PROMPT_TAGS
-from replica.metadata.properties import validate_properties
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.matching import Types, differing, name_key
-from replica.metadata.transfer.plan import Decision, ImportPlan, is_mlflow_upload, label_of
-from replica.metadata.transfer.records import ObjectRecord, unescape_floats
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.objects.tags import PROMPT_TAGS
+from synod.metadata.properties import validate_properties
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.matching import Types, differing, name_key
+from synod.metadata.transfer.plan import Decision, ImportPlan, is_mlflow_upload, label_of
+from synod.metadata.transfer.records import ObjectRecord, unescape_floats
+from synod.metadata.transfer.staging import StagedRecords
 
 
 def suffix_of(source: StagedRecords) -> str:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from replica.metadata.lifecycle.experiments import experiments_among
-from replica.metadata.model import Execution
-from replica.metadata.storage.keys import EDGE_CODES
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.plan import ImportPlan
-from replica.metadata.transfer.records import EdgeRecord
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.lifecycle.experiments import experiments_among
+from synod.metadata.model import Execution
+from synod.metadata.storage.keys import EDGE_CODES
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.plan import ImportPlan
+from synod.metadata.transfer.records import EdgeRecord
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.staging import StagedRecords
 
 
 class EdgeLoader:

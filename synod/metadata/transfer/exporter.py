@@ -10,30 +10,30 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.assets.aliases import decode_stamp
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.attempts.forks import SOURCE_TAG
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.batching import batched
-from replica.metadata.lifecycle.experiments import read_former_names
-from replica.metadata.lifecycle.trash import with_derived_causes
-from replica.metadata.metrics.bulk_reader import BulkPointReader
-from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
-from replica.metadata.objects.params import read_params
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.storage.codec import stored_custom
-from replica.metadata.storage.holds import hold_revisions
-from replica.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import TraceStore, open_traces
-from replica.metadata.transfer.attempts import (
+from synod.metadata.assets.aliases import decode_stamp
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.attempts.forks import SOURCE_TAG
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.batching import batched
+from synod.metadata.lifecycle.experiments import read_former_names
+from synod.metadata.lifecycle.trash import with_derived_causes
+from synod.metadata.metrics.bulk_reader import BulkPointReader
+from synod.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
+from synod.metadata.objects.params import read_params
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.codec import stored_custom
+from synod.metadata.storage.holds import hold_revisions
+from synod.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import TraceStore, open_traces
+from synod.metadata.transfer.attempts import (
     POINTS_PER_RECORD,
     export_attempts_with_files,
     export_beginning,
     export_points,
 )
-from replica.metadata.transfer.provenance import read_provenance
-from replica.metadata.transfer.records import (
+from synod.metadata.transfer.provenance import read_provenance
+from synod.metadata.transfer.records import (
     VERSION,
     VERSION_WITHOUT_TRACES,
     AliasRecord,
@@ -48,7 +48,7 @@ from replica.metadata.transfer.records import (
     TypeRecord,
     escape_floats,
 )
-from replica.metadata.transfer.traces import export_traces
+from synod.metadata.transfer.traces import export_traces
 
 OBJECTS_AT_ONCE: Final = 128
 

@@ -12,7 +12,7 @@ import msgspec
 
 from replica.files.atomic_files import flush_directory, flush_path
 from replica.files.textfiles import TextFileError, text_lines
-from replica.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
+from synod.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
 
 LINE_CHARACTERS_MAX: Final = 64 << 20
 """A longer line is rejected."""

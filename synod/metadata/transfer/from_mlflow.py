@@ -1,6 +1,6 @@
 """Import of MLflow's PostgreSQL or SQLite database, or its file store. It needs no MLflow, and only reads the source.
 
-Everything is stored as `replica.metadata.mlflow` stores it, so MLflow's client reads the same ids and values as before.
+Everything is stored as `synod.metadata.mlflow` stores it, so MLflow's client reads the same ids and values as before.
 An MLflow store has no identity of its own, so each entity is recognized separately: a run or logged model by its id, an
 experiment by its id and creation time, and a registered model by its name and creation time. Every step writes only
 what differs, which makes the import idempotent and resumable. Only experiments and models are kept in memory.
@@ -18,27 +18,27 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer.databases import open_database
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines
-from replica.metadata.transfer.mlflow.directory import load_directory
-from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob
-from replica.metadata.transfer.mlflow.logged_models import LoggedModelImporter
-from replica.metadata.transfer.mlflow.moves import MovedFiles
-from replica.metadata.transfer.mlflow.postgresql_url import SCHEME, PostgresqlUrl, parse_url
-from replica.metadata.transfer.mlflow.registry import RegistryImporter
-from replica.metadata.transfer.mlflow.runs import RunImporter
-from replica.metadata.transfer.mlflow.schema import REQUIRED_TABLES
-from replica.metadata.transfer.mlflow.source import SourceDatabase, prepare_tables
-from replica.metadata.transfer.mlflow.traces import TraceImporter
-from replica.metadata.transfer.mlflow.versions import VersionImporter
-from replica.metadata.transfer.mlflow.workspaces import select_workspace
-from replica.metadata.transfer.report import ImportReport
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import open_traces
+from synod.metadata.transfer.databases import open_database
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines
+from synod.metadata.transfer.mlflow.directory import load_directory
+from synod.metadata.transfer.mlflow.experiments import ExperimentImporter
+from synod.metadata.transfer.mlflow.job import ImportJob
+from synod.metadata.transfer.mlflow.logged_models import LoggedModelImporter
+from synod.metadata.transfer.mlflow.moves import MovedFiles
+from synod.metadata.transfer.mlflow.postgresql_url import SCHEME, PostgresqlUrl, parse_url
+from synod.metadata.transfer.mlflow.registry import RegistryImporter
+from synod.metadata.transfer.mlflow.runs import RunImporter
+from synod.metadata.transfer.mlflow.schema import REQUIRED_TABLES
+from synod.metadata.transfer.mlflow.source import SourceDatabase, prepare_tables
+from synod.metadata.transfer.mlflow.traces import TraceImporter
+from synod.metadata.transfer.mlflow.versions import VersionImporter
+from synod.metadata.transfer.mlflow.workspaces import select_workspace
+from synod.metadata.transfer.report import ImportReport
 
 
 class MlflowSource(NamedTuple):
@@ -112,7 +112,7 @@ async def import_mlflow(
 async def _open(path: Path | PostgresqlUrl) -> AsyncIterator[SourceDatabase]:
     """Take a snapshot of a store."""
     if isinstance(path, PostgresqlUrl):
-        from replica.metadata.transfer.mlflow.postgresql import open_postgresql
+        from synod.metadata.transfer.mlflow.postgresql import open_postgresql
 
         async with open_postgresql(path) as tables:
             yield tables

@@ -20,7 +20,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import DecodeError
 from google.protobuf.struct_pb2 import Struct, Value
 
-from replica.metadata.model import (
+from synod.metadata.model import (
     ARCHIVED,
     CANCELED,
     COMPLETE,
@@ -31,9 +31,9 @@ from replica.metadata.model import (
     Kind,
     ValueType,
 )
-from replica.metadata.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
-from replica.metadata.storage.codec import encode
-from replica.metadata.transfer.databases import (
+from synod.metadata.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
+from synod.metadata.storage.codec import encode
+from synod.metadata.transfer.databases import (
     ColumnType,
     column_names,
     convert_columns,
@@ -41,8 +41,8 @@ from replica.metadata.transfer.databases import (
     ensure_index,
     open_database,
 )
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.records import (
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.records import (
     EdgeRecord,
     FormerOrigins,
     Header,

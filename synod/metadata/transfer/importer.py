@@ -8,24 +8,24 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import Final, TypeVar
 
 from replica.client import Get, connect_async
-from replica.metadata.batching import batched
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import RESERVED, RUN_TYPE
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.store import TraceStore, open_traces
-from replica.metadata.transfer.attempts import parse_owner
-from replica.metadata.transfer.edges import EdgeLoader
-from replica.metadata.transfer.from_mlflow import MlflowSource, import_mlflow
-from replica.metadata.transfer.objects import ObjectLoader, Relocate
-from replica.metadata.transfer.planner import ImportPlanner
-from replica.metadata.transfer.points import PointLoader
-from replica.metadata.transfer.promotions import PromotionLoader
-from replica.metadata.transfer.records import PointsRecord, SourceRecord, TraceRecord, TypeRecord
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.selection import Names, Selection, resolve
-from replica.metadata.transfer.staging import StagedRecords, stage
-from replica.metadata.transfer.traces import TraceLoader
 from replica.text.asset_names import split_name
+from synod.metadata.batching import batched
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import RESERVED, RUN_TYPE
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.store import TraceStore, open_traces
+from synod.metadata.transfer.attempts import parse_owner
+from synod.metadata.transfer.edges import EdgeLoader
+from synod.metadata.transfer.from_mlflow import MlflowSource, import_mlflow
+from synod.metadata.transfer.objects import ObjectLoader, Relocate
+from synod.metadata.transfer.planner import ImportPlanner
+from synod.metadata.transfer.points import PointLoader
+from synod.metadata.transfer.promotions import PromotionLoader
+from synod.metadata.transfer.records import PointsRecord, SourceRecord, TraceRecord, TypeRecord
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.selection import Names, Selection, resolve
+from synod.metadata.transfer.staging import StagedRecords, stage
+from synod.metadata.transfer.traces import TraceLoader
 
 R = TypeVar("R")
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from replica.metadata.attempts.rollback import stand_in_id
-from replica.metadata.identifiers import is_external_run_id
-from replica.metadata.lifecycle.legacy import guess_copy
-from replica.metadata.model import (
+from synod.metadata.attempts.rollback import stand_in_id
+from synod.metadata.identifiers import is_external_run_id
+from synod.metadata.lifecycle.legacy import guess_copy
+from synod.metadata.model import (
     DELETED_PROPERTY,
     DETAILS_PROPERTY,
     DRAFT,
@@ -23,13 +23,13 @@ from replica.metadata.model import (
     Execution,
     TypeDef,
 )
-from replica.metadata.objects.tags import PROMPT_TAGS
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.exporter import origin_of
-from replica.metadata.transfer.plan import Decision, is_mlflow_upload, label_of
-from replica.metadata.transfer.provenance import Provenance, derive_uid, native_id, read_provenance
-from replica.metadata.transfer.records import ObjectRecord, escape_floats
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.objects.tags import PROMPT_TAGS
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.exporter import origin_of
+from synod.metadata.transfer.plan import Decision, is_mlflow_upload, label_of
+from synod.metadata.transfer.provenance import Provenance, derive_uid, native_id, read_provenance
+from synod.metadata.transfer.records import ObjectRecord, escape_floats
+from synod.metadata.transfer.staging import StagedRecords
 
 Types = dict[tuple[str, str], TypeDef]
 """By kind and name."""

@@ -14,15 +14,15 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from replica.client.errors import TooLarge
-from replica.metadata.assets.stages import ACTIVE_STAGES
-from replica.metadata.attempts.forks import SOURCE_TAG
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.records import CREATOR
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import AlreadyExists, InvalidValue
-from replica.metadata.identifiers import PARENT_TAG
-from replica.metadata.lifecycle.experiments import add_former_names
-from replica.metadata.model import (
+from synod.metadata.assets.stages import ACTIVE_STAGES
+from synod.metadata.attempts.forks import SOURCE_TAG
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.attempts.records import CREATOR
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import AlreadyExists, InvalidValue
+from synod.metadata.identifiers import PARENT_TAG
+from synod.metadata.lifecycle.experiments import add_former_names
+from synod.metadata.model import (
     CANCELED,
     DETAILS_PROPERTY,
     DRAFT,
@@ -41,22 +41,22 @@ from replica.metadata.model import (
     Execution,
     Version,
 )
-from replica.metadata.objects.params import put_params
-from replica.metadata.objects.tags import TAGS_MAX, split_tags
-from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.transfer.attempts import source_attempts
-from replica.metadata.transfer.matching import uid_of
-from replica.metadata.transfer.plan import Decision, is_mlflow_upload, label_of
-from replica.metadata.transfer.planner import ImportPlanner
-from replica.metadata.transfer.provenance import Provenance, decode_provenance, inherited
-from replica.metadata.transfer.records import ObjectRecord, unescape_floats
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.staging import StagedRecords
-from replica.metadata.uploads.files import upload_id
+from synod.metadata.objects.params import put_params
+from synod.metadata.objects.tags import TAGS_MAX, split_tags
+from synod.metadata.objects.writer import new_object
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.transfer.attempts import source_attempts
+from synod.metadata.transfer.matching import uid_of
+from synod.metadata.transfer.plan import Decision, is_mlflow_upload, label_of
+from synod.metadata.transfer.planner import ImportPlanner
+from synod.metadata.transfer.provenance import Provenance, decode_provenance, inherited
+from synod.metadata.transfer.records import ObjectRecord, unescape_floats
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.staging import StagedRecords
+from synod.metadata.uploads.files import upload_id
 
 TAGS_WITH_OBJECT: Final = TAGS_MAX // 2
 """Tags that are written in the transaction that creates their object; the others follow."""

@@ -16,8 +16,8 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from replica.metadata.transfer.files import TransferFileError, exported_to
-from replica.metadata.transfer.records import End, PointsRecord, Record, TraceRecord, escape_floats, unescape_floats
+from synod.metadata.transfer.files import TransferFileError, exported_to
+from synod.metadata.transfer.records import End, PointsRecord, Record, TraceRecord, escape_floats, unescape_floats
 
 ROW_BATCH: Final = 10_000
 TRACE_BATCH: Final = 64

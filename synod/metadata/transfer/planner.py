@@ -8,12 +8,12 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.assets.media_names import step_of
-from replica.metadata.assets.models import is_prompt
-from replica.metadata.assets.renaming import RETIRED, restored_name
-from replica.metadata.attempts.history import RunHistory
-from replica.metadata.batching import batched
-from replica.metadata.model import (
+from synod.metadata.assets.media_names import step_of
+from synod.metadata.assets.models import is_prompt
+from synod.metadata.assets.renaming import RETIRED, restored_name
+from synod.metadata.attempts.history import RunHistory
+from synod.metadata.batching import batched
+from synod.metadata.model import (
     DELETED_PROPERTY,
     FILE_TYPE,
     PUBLISHED,
@@ -25,15 +25,15 @@ from replica.metadata.model import (
     Execution,
     Version,
 )
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.attempts import MediaFilter, is_resumed
-from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
-from replica.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
-from replica.metadata.transfer.plan import Decision, ImportPlan, label_of
-from replica.metadata.transfer.records import ObjectRecord
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.selection import Scope
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.attempts import MediaFilter, is_resumed
+from synod.metadata.transfer.conflicts import ConflictResolver, suffix_of
+from synod.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
+from synod.metadata.transfer.plan import Decision, ImportPlan, label_of
+from synod.metadata.transfer.records import ObjectRecord
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.selection import Scope
+from synod.metadata.transfer.staging import StagedRecords
 
 BATCH_OBJECTS: Final = 256
 

@@ -9,20 +9,20 @@ import math
 from collections import Counter
 from operator import itemgetter
 
-from replica.metadata.attempts.beginnings import add_points, read_beginning, write_beginning
-from replica.metadata.attempts.legacy import UnrecordedResume
-from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.archive import PointArchive, PointKey, point_key
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.points import validate_points
-from replica.metadata.model import Point
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.attempts import is_resumed, parse_owner
-from replica.metadata.transfer.bulk_writer import BulkPointWriter, subtract_points
-from replica.metadata.transfer.plan import Decision, ImportPlan
-from replica.metadata.transfer.records import ObjectRecord, PointsRecord, unescape_floats
-from replica.metadata.transfer.report import ImportReport
-from replica.metadata.transfer.resumed_runs import DISCARDED, ResumedRunLoader
+from synod.metadata.attempts.beginnings import add_points, read_beginning, write_beginning
+from synod.metadata.attempts.legacy import UnrecordedResume
+from synod.metadata.errors import InvalidValue
+from synod.metadata.metrics.archive import PointArchive, PointKey, point_key
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.points import validate_points
+from synod.metadata.model import Point
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.attempts import is_resumed, parse_owner
+from synod.metadata.transfer.bulk_writer import BulkPointWriter, subtract_points
+from synod.metadata.transfer.plan import Decision, ImportPlan
+from synod.metadata.transfer.records import ObjectRecord, PointsRecord, unescape_floats
+from synod.metadata.transfer.report import ImportReport
+from synod.metadata.transfer.resumed_runs import DISCARDED, ResumedRunLoader
 
 
 class PointLoader:

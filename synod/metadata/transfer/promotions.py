@@ -7,23 +7,23 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from replica.metadata.assets.aliases import decode_stamp, validate_alias
-from replica.metadata.assets.ordering import Stamp
-from replica.metadata.assets.promotion_log import StageMove
-from replica.metadata.assets.references import LATEST
-from replica.metadata.assets.stages import NO_STAGE, stage_of
-from replica.metadata.batching import batched
-from replica.metadata.lifecycle.legacy import UnrecordedPromotions
-from replica.metadata.model import DRAFT, MODEL_STAGE_TAG, PUBLISHED, PURGED, Artifact
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.pin_records import PointerName
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.objects import active_stage
-from replica.metadata.transfer.plan import Decision, ImportPlan
-from replica.metadata.transfer.records import AliasRecord, ObjectRecord
-from replica.metadata.transfer.report import ImportReport
 from replica.text.asset_names import rename_asset, split_name
+from synod.metadata.assets.aliases import decode_stamp, validate_alias
+from synod.metadata.assets.ordering import Stamp
+from synod.metadata.assets.promotion_log import StageMove
+from synod.metadata.assets.references import LATEST
+from synod.metadata.assets.stages import NO_STAGE, stage_of
+from synod.metadata.batching import batched
+from synod.metadata.lifecycle.legacy import UnrecordedPromotions
+from synod.metadata.model import DRAFT, MODEL_STAGE_TAG, PUBLISHED, PURGED, Artifact
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.storage.pin_records import PointerName
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.objects import active_stage
+from synod.metadata.transfer.plan import Decision, ImportPlan
+from synod.metadata.transfer.records import AliasRecord, ObjectRecord
+from synod.metadata.transfer.report import ImportReport
 
 VERSIONS_PER_TRANSACTION: Final = 24
 

@@ -14,12 +14,12 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.attempts.records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
-from replica.metadata.backend import Backend
-from replica.metadata.identifiers import MODEL_PREFIX
-from replica.metadata.model import AnyObject, Execution
-from replica.metadata.storage.file_paths import hash_path
-from replica.metadata.transfer.records import AttemptNote, ObjectRecord
+from synod.metadata.attempts.records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
+from synod.metadata.backend import Backend
+from synod.metadata.identifiers import MODEL_PREFIX
+from synod.metadata.model import AnyObject, Execution
+from synod.metadata.storage.file_paths import hash_path
+from synod.metadata.transfer.records import AttemptNote, ObjectRecord
 
 UNKNOWN_STEP: Final = -(1 << 62)
 """The step of a resume that an earlier release did not record. It may have discarded any point."""

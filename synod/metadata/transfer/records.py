@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.attempts.records import Outcome
-from replica.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
+from synod.metadata.attempts.records import Outcome
+from synod.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
 
 FORMAT: Final = "synod-metadata"
 VERSION: Final = 3

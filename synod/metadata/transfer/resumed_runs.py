@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.attempts.copy_merge import AttemptMerge, pair_entries
-from replica.metadata.attempts.history import (
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.attempts.copy_merge import AttemptMerge, pair_entries
+from synod.metadata.attempts.history import (
     HistoryEdit,
     RunHistory,
     attribute,
@@ -20,22 +20,22 @@ from replica.metadata.attempts.history import (
     encode_params,
     sort_entries,
 )
-from replica.metadata.attempts.legacy import guess_logged_ms
-from replica.metadata.attempts.media import attempt_of, hide_media, read_media
-from replica.metadata.attempts.records import Outcome, StepOwners, StoredAttempt
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.lifecycle.editing import rename_run
-from replica.metadata.metrics.archive import Entry, EntryPool, PointArchive
-from replica.metadata.metrics.journal import missing_points
-from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import REPEATED_NAMES, RUNNING, Point
-from replica.metadata.objects.params import BATCH_PARAMS, put_params, read_params
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.attempts import compare_attempts, source_attempts, to_stored
-from replica.metadata.transfer.plan import Decision
-from replica.metadata.transfer.records import ObjectRecord, unescape_floats
-from replica.metadata.transfer.report import ImportReport
+from synod.metadata.attempts.legacy import guess_logged_ms
+from synod.metadata.attempts.media import attempt_of, hide_media, read_media
+from synod.metadata.attempts.records import Outcome, StepOwners, StoredAttempt
+from synod.metadata.backend import Backend
+from synod.metadata.batching import batched
+from synod.metadata.lifecycle.editing import rename_run
+from synod.metadata.metrics.archive import Entry, EntryPool, PointArchive
+from synod.metadata.metrics.journal import missing_points
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import REPEATED_NAMES, RUNNING, Point
+from synod.metadata.objects.params import BATCH_PARAMS, put_params, read_params
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.attempts import compare_attempts, source_attempts, to_stored
+from synod.metadata.transfer.plan import Decision
+from synod.metadata.transfer.records import ObjectRecord, unescape_floats
+from synod.metadata.transfer.report import ImportReport
 
 DISCARDED: Final = "points that were discarded or replaced here"
 NAMES_SHOWN: Final = 3

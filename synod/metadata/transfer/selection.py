@@ -16,13 +16,13 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from replica.metadata.arguments import as_tuple
-from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.identifiers import EXPERIMENT_PREFIX
-from replica.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, REGISTERED_MODEL_TYPE, SERIAL_BITS
-from replica.metadata.transfer.plan import mlflow_run_id
-from replica.metadata.transfer.records import ObjectRecord
-from replica.metadata.transfer.staging import StagedRecords
+from synod.metadata.arguments import as_tuple
+from synod.metadata.errors import InvalidValue, NotFound
+from synod.metadata.identifiers import EXPERIMENT_PREFIX
+from synod.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, REGISTERED_MODEL_TYPE, SERIAL_BITS
+from synod.metadata.transfer.plan import mlflow_run_id
+from synod.metadata.transfer.records import ObjectRecord
+from synod.metadata.transfer.staging import StagedRecords
 
 Names = str | int | Iterable[str | int]
 """One or several names, or ids in the source."""

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from typing import IO, Final, TypeVar
 
-from replica.metadata.assets.models import is_prompt
-from replica.metadata.attempts.forks import SOURCE_TAG
-from replica.metadata.model import EXPERIMENT, MODEL_TYPE, REGISTERED_MODEL_TYPE, AssetKind
-from replica.metadata.transfer.attempts import validate_attempts
-from replica.metadata.transfer.records import (
+from synod.metadata.assets.models import is_prompt
+from synod.metadata.attempts.forks import SOURCE_TAG
+from synod.metadata.model import EXPERIMENT, MODEL_TYPE, REGISTERED_MODEL_TYPE, AssetKind
+from synod.metadata.transfer.attempts import validate_attempts
+from synod.metadata.transfer.records import (
     AliasRecord,
     AssetRecord,
     EdgeRecord,

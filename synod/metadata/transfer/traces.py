@@ -11,17 +11,17 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.content.errors import ContentError
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces import model
-from replica.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo
-from replica.metadata.traces.store import TraceStore, split_by_size
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.plan import ImportPlan
-from replica.metadata.transfer.records import LeftOut, TraceRecord
-from replica.metadata.transfer.report import ImportReport
+from synod.datasets.content.errors import ContentError
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.traces import model
+from synod.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo
+from synod.metadata.traces.store import TraceStore, split_by_size
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.plan import ImportPlan
+from synod.metadata.transfer.records import LeftOut, TraceRecord
+from synod.metadata.transfer.report import ImportReport
 
 PART_CHARACTERS: Final = 1 << 20
 

@@ -26,15 +26,15 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import Overloaded, SynodError
-from replica.metadata.backend import Backend
-from replica.metadata.model import FILE_TYPE, Artifact
-from replica.metadata.objects.file_registry import Content, Registration
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.file_paths import FilePath, parse_path
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.uploads.files import read_upload, register_upload, write_upload
-from replica.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
 from replica.system.platforms import now
+from synod.metadata.backend import Backend
+from synod.metadata.model import FILE_TYPE, Artifact
+from synod.metadata.objects.file_registry import Content, Registration
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.file_paths import FilePath, parse_path
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.files import read_upload, register_upload, write_upload
+from synod.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
 
 LOCK_TIMEOUT_S: Final = 20.0
 RENEW_EVERY_S: Final = 5.0

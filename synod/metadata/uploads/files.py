@@ -8,14 +8,14 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import Compare, ConditionFailed, Delete
-from replica.metadata.backend import Backend, BackendOwner
-from replica.metadata.errors import WrongState
-from replica.metadata.identifiers import external_id_of, padded_native_id
-from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
-from replica.metadata.objects.file_registry import Registration
-from replica.metadata.storage.file_paths import STORES, FilePath, enclosing_paths, hash_path, parse_path
-from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.backend import Backend, BackendOwner
+from synod.metadata.errors import WrongState
+from synod.metadata.identifiers import external_id_of, padded_native_id
+from synod.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
+from synod.metadata.objects.file_registry import Registration
+from synod.metadata.storage.file_paths import STORES, FilePath, enclosing_paths, hash_path, parse_path
+from synod.metadata.storage.keys import LAYOUT_3
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 async def require_write_access(metadata: BackendOwner) -> int:

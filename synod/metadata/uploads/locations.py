@@ -7,9 +7,9 @@ import re
 from typing import Final
 from urllib.parse import quote, unquote, unquote_plus
 
-from replica.datasets.content.storage.drivers import is_chained
-from replica.datasets.content.storage.sources import absolute_uri, local_path
-from replica.metadata.identifiers import PROXY
+from synod.datasets.content.storage.drivers import is_chained
+from synod.datasets.content.storage.sources import absolute_uri, local_path
+from synod.metadata.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
 """Locations that MLflow and fsspec spell alike."""

@@ -17,22 +17,22 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.datasets.content.errors import Changed, NoData
-from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from replica.datasets.content.publishing.digests import digest_file
-from replica.datasets.content.publishing.file_store import store_manifest
-from replica.datasets.content.storage.listing import check_name, list_files
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.assets.file_tree import is_within, overlap, relative_name
-from replica.metadata.assets.stored_files import require_inside, stat
-from replica.metadata.backend import Backend
-from replica.metadata.errors import WrongState, pinned_version
-from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, Artifact, now_ms
-from replica.metadata.objects.file_registry import Content, Registration, Release, path_of
-from replica.metadata.storage.codec import decode_object, decode_type, encode
-from replica.metadata.storage.file_paths import FilePath, parse_path
-from replica.metadata.storage.keys import LAYOUT_3, trailing_id, type_prefix
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.datasets.content.errors import Changed, NoData
+from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
+from synod.datasets.content.publishing.digests import digest_file
+from synod.datasets.content.publishing.file_store import store_manifest
+from synod.datasets.content.storage.listing import check_name, list_files
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.assets.file_tree import is_within, overlap, relative_name
+from synod.metadata.assets.stored_files import require_inside, stat
+from synod.metadata.backend import Backend
+from synod.metadata.errors import WrongState, pinned_version
+from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, Artifact, now_ms
+from synod.metadata.objects.file_registry import Content, Registration, Release, path_of
+from synod.metadata.storage.codec import decode_object, decode_type, encode
+from synod.metadata.storage.file_paths import FilePath, parse_path
+from synod.metadata.storage.keys import LAYOUT_3, trailing_id, type_prefix
+from synod.metadata.storage.transaction import TransactionBuilder
 
 INLINE_BYTES_MAX: Final = 64 << 10
 """A larger manifest is stored with the files."""

@@ -13,13 +13,13 @@ from click.testing import CliRunner
 
 from replica.access.passwords import hash_token
 from replica.access.teams import team_prefix
-from replica.cli import main
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.run_names import find_files
-from replica.metadata.storage.file_paths import pinned_directory
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.connections import CONNECTIONS
+from synod.cli import main
+from synod.metadata import Metadata
+from synod.metadata.run_names import find_files
+from synod.metadata.storage.file_paths import pinned_directory
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.connections import CONNECTIONS
 from tests.integration.console.support import served
 from tests.support.file_site import read_tree
 from tests.support.mlflow_routes import API, FILES
@@ -137,7 +137,7 @@ class Team:
         self.prefix, self.url = team_prefix(name), f"{site.url}/t/{name}"
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         stack.callback(CONNECTIONS.close)
-        patch.setattr("replica.metadata.storage.artifact_root._has_directory", lambda _route: False)
+        patch.setattr("synod.metadata.storage.artifact_root._has_directory", lambda _route: False)
         patch.delenv("SYNOD_ARTIFACTS", raising=False)
         for variable, value in {"ENDPOINTS": site.address, "PREFIX": name, "DATA_CACHE": scratch / "cache"}.items():
             patch.setenv(f"SYNOD_{variable}", str(value))

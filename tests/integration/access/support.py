@@ -7,8 +7,8 @@ import httpx
 
 from replica.access.passwords import parse_password_token
 from replica.access.teams import team_prefix, team_roles
-from replica.console import Settings, create_app
-from replica.metadata import AsyncMetadata
+from synod.console import Settings, create_app
+from synod.metadata import AsyncMetadata
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from replica.client import InvalidArgument
-from replica.console import Settings, create_app
+from synod.console import Settings, create_app
 from tests.integration.access.accounts import access_of, company, credential_of, text_of
 from tests.integration.access.support import console_client, post_form
 from tests.support.nodes import eventually

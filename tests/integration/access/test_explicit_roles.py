@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from replica.client import PermissionDenied
-from replica.metadata import AsyncMetadata
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.metadata import AsyncMetadata
 from tests.integration.node.test_auth import secure, single, synod
 from tests.integration.node.test_security import client
 from tests.support.etcd_auth import UsersClient, cheapen_password_hashes

@@ -7,12 +7,12 @@ import re
 
 import pytest
 
-from replica.datasets.content.errors import WriteFailed
-from replica.datasets.content.storage.remote import write_bytes
-from replica.datasets.content.storage.sources import Source
-from replica.metadata.backup.repository import Repository
-from replica.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
-from replica.metadata.model import MODEL_STAGE_TAG
+from synod.datasets.content.errors import WriteFailed
+from synod.datasets.content.storage.remote import write_bytes
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.backup.repository import Repository
+from synod.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
+from synod.metadata.model import MODEL_STAGE_TAG
 from tests.integration.access.protected_team import GOOD, protected_team, running_site
 from tests.support.trainings import wait_until
 
@@ -164,7 +164,7 @@ def test_a_damaged_copy_in_an_object_store_is_overwritten_without_a_deletion(tmp
     (tmp_path / "weights").write_bytes(WEIGHTS)
     repository = Repository(location)
     write_bytes(repository.blob(digest), bytes(len(WEIGHTS)))
-    monkeypatch.setattr("replica.metadata.backup.repository.remove_file", None)
+    monkeypatch.setattr("synod.metadata.backup.repository.remove_file", None)
     repository.save(Source(str(tmp_path / "weights")), len(WEIGHTS), digest, verify=True)
     assert b"".join(repository.blob(digest).stream()) == WEIGHTS
 
@@ -200,8 +200,8 @@ def test_shares_keep_their_limit_and_reach_every_blob_that_fits(limit):
 def test_an_alias_or_a_stage_that_differs_from_its_pin_is_reported_with_its_remedy(team, monkeypatch):
     md = team.writer.md
     with monkeypatch.context() as patch:  # as a client of 0.5.0, which test_protected_aliases.py runs itself
-        patch.setattr("replica.metadata.assets.pin_guard.PinGuard._move_alias", lambda *_: _nothing())
-        patch.setattr("replica.metadata.assets.pin_guard.PinGuard._assign_stage", lambda *_: _nothing())
+        patch.setattr("synod.metadata.assets.pin_guard.PinGuard._move_alias", lambda *_: _nothing())
+        patch.setattr("synod.metadata.assets.pin_guard.PinGuard._assign_stage", lambda *_: _nothing())
         md.alias("net@production", 2)
         md.tag(team.other, {MODEL_STAGE_TAG: "Production"})
         md.alias("other@production", team.writer.log(GOOD, "other"))

@@ -3,8 +3,8 @@
 import pytest
 
 from replica.access.teams import team_prefix
-from replica.console.mlflow.index_warmup import IndexWarmer
-from replica.metadata import AsyncMetadata
+from synod.console.mlflow.index_warmup import IndexWarmer
+from synod.metadata import AsyncMetadata
 from tests.integration.access.test_teams_console import ANN, BOB, bearer, site
 from tests.unit.console.test_index import SEARCH
 from tests.unit.console.test_index_warmup import add_runs, warming

@@ -16,18 +16,18 @@ from deploy.security.certificates import CertificateAuthority
 from replica.access.passwords import hash_token, password_token
 from replica.access.teams import member_roles, protected_keys, team_prefix
 from replica.client import LeaseExists, PermissionDenied, SynodError, Unauthenticated, Unavailable, connect_async
-from replica.console import Settings, create_app
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import RunTrees
-from replica.console.mlflow.api import MlflowApi
-from replica.console.stores import live_updates
 from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import FILE_TYPE
 from replica.node.availability import Condition
 from replica.rpc import Channel, Status, TlsFiles
 from replica.rpc.tls import Contexts
+from synod.console import Settings, create_app
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import RunTrees
+from synod.console.mlflow.api import MlflowApi
+from synod.console.stores import live_updates
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import FILE_TYPE
 from tests.integration.access import rules
 from tests.integration.access.support import (
     add_team,

@@ -12,13 +12,13 @@ from click.testing import CliRunner
 
 from replica.access.passwords import hash_token
 from replica.backup.restore import restore_replica
-from replica.cli import main
 from replica.client import InvalidArgument, Unauthenticated, connect_async
 from replica.gateways.etcd import admission
 from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
 from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.cli import main
 from tests.integration.access.accounts import access_of, credential_of, text_of
 from tests.integration.access.support import console_client, post_form
 from tests.integration.access.test_single_sign_on import secured, slow_machine  # noqa: F401 - a fixture

@@ -15,11 +15,11 @@ import pytest
 
 from replica.access.teams import protected_keys
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, NotFound, Superseded, WrongState
-from replica.metadata.assets import pinned_files
-from replica.metadata.assets.models import ModelStore
-from replica.metadata.assets.request_order import RequestOrder
-from replica.metadata.tracking.artifacts.files import LONG_UPLOAD_BYTES
+from synod.metadata import AsyncMetadata, NotFound, Superseded, WrongState
+from synod.metadata.assets import pinned_files
+from synod.metadata.assets.models import ModelStore
+from synod.metadata.assets.request_order import RequestOrder
+from synod.metadata.tracking.artifacts.files import LONG_UPLOAD_BYTES
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.integration.console.support import served
 from tests.support.mlflow import mlflow_python, run_script
@@ -151,7 +151,7 @@ def test_a_run_neither_undoes_a_later_promotion_nor_supersedes_it(protected, cop
 
 
 def test_an_upload_does_not_undo_a_later_move_of_an_unprotected_alias(protected, monkeypatch):
-    from replica.datasets.content.publishing import console_upload
+    from synod.datasets.content.publishing import console_upload
 
     md, original = protected.maintainer.md, console_upload.ConsoleUpload.run
     monkeypatch.setattr(console_upload.ConsoleUpload, "run", lambda self: (original(self), md.alias("net@next", 1))[0])
@@ -406,8 +406,8 @@ def test_the_retries_of_mlflows_client_share_one_copy_and_succeed(protected, cop
 def test_a_job_is_taken_over_from_a_killed_process(protected, monkeypatch):
     program = """
 import sys, time
-from replica.cli import main
-from replica.metadata.assets import pinned_files
+from synod.cli import main
+from synod.metadata.assets import pinned_files
 copy = pinned_files.copy_version
 pinned_files.copy_version = lambda *arguments: (copy(*arguments), time.sleep(900))
 main(["md", "alias", "net@production", "2"])

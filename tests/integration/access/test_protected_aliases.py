@@ -11,11 +11,11 @@ import synod
 from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Unsupported, connect
-from replica.metadata import Metadata, NotFound, PartlyProtected, Protected, WrongState
-from replica.metadata.run_names import find_files
-from replica.metadata.storage.codec import encode_object
-from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata import Metadata, NotFound, PartlyProtected, Protected, WrongState
+from synod.metadata.run_names import find_files
+from synod.metadata.storage.codec import encode_object
+from synod.metadata.storage.keys import Keys
+from synod.metadata.tracking.artifacts.files import fetch_files
 from tests.integration.access.protected_team import ADMIN, GOOD, OTHER, Member, protected_team, running_site
 from tests.support.file_site import read_tree
 from tests.support.mlflow import mlflow_python, run_script
@@ -205,7 +205,7 @@ def test_not_even_an_administrator_changes_a_copy_through_the_console(protected)
 
 def test_prompts_data_sets_and_large_manifests_are_pinned(protected, monkeypatch):
     team, writer = protected, protected.writer
-    monkeypatch.setattr("replica.metadata.assets.pinned_files.INLINE_BYTES_MAX", 0)
+    monkeypatch.setattr("synod.metadata.assets.pinned_files.INLINE_BYTES_MAX", 0)
     tags = [{"key": "mlflow.prompt.is_prompt", "value": "true"}, {"key": "mlflow.prompt.text", "value": "Be kind"}]
     writer.call("POST", "registered-models/create", name="prompt", tags=tags[:1])
     writer.call("POST", "model-versions/create", name="prompt", source="dummy-source", tags=tags).raise_for_status()

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from replica.datasets.content.manifest import MANIFEST, Manifest, pack_blocks
-from replica.metadata import InvalidValue, WrongState
-from replica.metadata.run_names import find_files
-from replica.metadata.storage.codec import encode_object
-from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.artifacts.files import fetch_files
+from synod.datasets.content.manifest import MANIFEST, Manifest, pack_blocks
+from synod.metadata import InvalidValue, WrongState
+from synod.metadata.run_names import find_files
+from synod.metadata.storage.codec import encode_object
+from synod.metadata.storage.keys import Keys
+from synod.metadata.tracking.artifacts.files import fetch_files
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.support.file_site import read_tree
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 import synod
 from replica.access.teams import protected_keys
 from replica.client import PermissionDenied, SynodError
-from replica.datasets.content import ContentError
-from replica.metadata.storage.codec import encode, encode_object
-from replica.metadata.storage.keys import Keys
+from synod.datasets.content import ContentError
+from synod.metadata.storage.codec import encode, encode_object
+from synod.metadata.storage.keys import Keys
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.model import guard
 from tests.support.mlflow_routes import FILE, FILES, NATIVE, WRITES, Scenario

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from replica.client import Unsupported, connect
-from replica.metadata import Metadata, Protected
+from synod.metadata import Metadata, Protected
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.support.releases import LAST_AT_LEVEL_5, released_sources, run_cli
 

@@ -11,10 +11,10 @@ import pytest
 from replica.access.passwords import hash_token
 from replica.client import InvalidArgument, Unsupported, connect_async
 from replica.client.auth import SignIns
-from replica.console import Settings, create_app
-from replica.console.auth.cookie_keys import CookieKeys
-from replica.console.auth.sessions import SHARED_LIFETIME_S
-from replica.metadata import AsyncMetadata
+from synod.console import Settings, create_app
+from synod.console.auth.cookie_keys import CookieKeys
+from synod.console.auth.sessions import SHARED_LIFETIME_S
+from synod.metadata import AsyncMetadata
 from tests.integration.access.support import add_team, console_client, post_form, stand_in_ui
 from tests.support.nodes import free_addresses, nodes
 from tests.support.releases import imitate_release
@@ -111,7 +111,7 @@ async def test_signing_out_ends_an_event_stream_on_another_console(site, monkeyp
         await post_form(site.first, "/sign-out", {})
         yield "event: change 2"
 
-    monkeypatch.setattr("replica.console.stores.live_updates.stream", changes)
+    monkeypatch.setattr("synod.console.stores.live_updates.stream", changes)
     await post_form(site.first, "/sign-in", PASSWORD)
     assert (await site.second.get("/t/vision/live")).text == "event: change 1"
 

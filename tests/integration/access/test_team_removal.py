@@ -10,9 +10,9 @@ from replica.access.teams import protected_keys, team_prefix
 from replica.client import AsyncStore, PermissionDenied, Unauthenticated, Unavailable
 from replica.client.errors import Compacted
 from replica.kv.operations import DeleteRange
-from replica.metadata import Metadata, WrongLayout
-from replica.metadata.storage.file_paths import confined_directory, pinned_directory, prefix_tag
-from replica.metadata.teams import usage
+from synod.metadata import Metadata, WrongLayout
+from synod.metadata.storage.file_paths import confined_directory, pinned_directory, prefix_tag
+from synod.metadata.teams import usage
 from tests.support.mlflow_routes import API, NATIVE
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.team_site import team_site

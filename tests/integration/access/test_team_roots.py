@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from replica.console.artifacts.file_api import FileApi
+from synod.console.artifacts.file_api import FileApi
 from tests.support.team_site import FILES, team_site
 
 pytestmark = pytest.mark.heavy

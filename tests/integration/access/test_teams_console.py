@@ -14,12 +14,12 @@ from msgspec.msgpack import encode
 import synod
 from replica.access.passwords import password_token
 from replica.access.teams import team_prefix
-from replica.cli import main
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.objects.file_registry import Registration, Release
-from replica.metadata.storage.file_paths import parse_path, prefix_tag
-from replica.metadata.tracking.connections import CONNECTIONS
+from synod.cli import main
+from synod.metadata import AsyncMetadata
+from synod.metadata.objects.file_registry import Registration, Release
+from synod.metadata.storage.file_paths import parse_path, prefix_tag
+from synod.metadata.tracking.connections import CONNECTIONS
 from tests.integration.access import rules
 from tests.integration.access.support import add_team, add_user, authorization, console_client, post_form
 from tests.integration.console.support import served
@@ -262,7 +262,7 @@ async def test_a_native_client_moves_its_teams_files_through_the_console(site, t
     monkeypatch.delenv("SYNOD_ARTIFACTS")
     monkeypatch.setenv("SYNOD_ENDPOINTS", site.address)
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
-    monkeypatch.setattr("replica.metadata.storage.artifact_root._has_directory", lambda _route: False)
+    monkeypatch.setattr("synod.metadata.storage.artifact_root._has_directory", lambda _route: False)
     async with served(site.address, artifacts=str(site.root), teams=True) as url:
         assert await asyncio.to_thread(train, url) == "content"
     (stored,) = site.root.rglob("weights")

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 import synod
 from deploy import Cluster
 from deploy.administration.members import Members
-from replica.cli import main
+from synod.cli import main
 
 pytestmark = pytest.mark.timeout(900)
 

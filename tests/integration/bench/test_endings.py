@@ -42,7 +42,7 @@ def driver(request, tmp_path, monkeypatch):
 
 def bench(directory, driver, seconds):
     run = ["bench", "run", "--seconds", seconds, "--in-flight", "1", "--no-ceilings", "--no-report"]
-    return python_command("-m", "replica.cli", *run, "--into", str(directory), *driver)
+    return python_command("-m", "synod.cli", *run, "--into", str(directory), *driver)
 
 
 @contextmanager

@@ -13,8 +13,8 @@ from bench.load.clients import Credentials
 from bench.results import read_results
 from bench.targets import TargetError, key_space
 from deploy import Cluster
-from replica.cli import main as synod
 from replica.client import connect
+from synod.cli import main as synod
 from tests.support.nodes import eventually, free_addresses
 
 BRIEF = ("--seconds", "3", "--warm-up", "0", "--in-flight", "4", "--no-ceilings", "--no-report")
@@ -141,7 +141,7 @@ def test_of_two_benchmarks_that_start_at_once_only_one_gets_the_name(endpoints, 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGHUP])
 async def test_the_keys_are_removed_however_the_benchmark_ends(tmp_path, endpoints, number):
-    command = [sys.executable, "-m", "replica.cli", "bench", "run", "--endpoints", endpoints, "--into", str(tmp_path)]
+    command = [sys.executable, "-m", "synod.cli", "bench", "run", "--endpoints", endpoints, "--into", str(tmp_path)]
     command += ["--rate", "200", "--seconds", "600", "--target", "gateway"]
     with subprocess.Popen(command, preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL)) as process:  # noqa: ASYNC220, PLW1509
         try:

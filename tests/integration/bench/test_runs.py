@@ -299,7 +299,7 @@ def test_etcd_is_measured_and_checked_like_synod(tmp_path):
 def test_an_interrupt_leaves_no_process_and_resumable_results(tmp_path):
     directory = tmp_path / "results"
     command = [
-        *(sys.executable, "-m", "replica.cli", "bench", "run", "--seconds", "0.5", "--in-flight", "4,8,16"),
+        *(sys.executable, "-m", "synod.cli", "bench", "run", "--seconds", "0.5", "--in-flight", "4,8,16"),
         *("--no-ceilings", "--no-report", "--into", str(directory)),
     ]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

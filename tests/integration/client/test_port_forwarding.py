@@ -13,8 +13,8 @@ from click.testing import CliRunner
 from deploy import Cluster
 from deploy.configuration import node_config
 from deploy.drivers import process
-from replica.cli import main
 from replica.client import connect, connect_async
+from synod.cli import main
 
 
 @pytest.fixture(scope="module")

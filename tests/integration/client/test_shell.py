@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from replica.cli import main
-from replica.cli.coordination import COMPACTED
 from replica.client import LeaseLost, LockLost, Store, connect
+from synod.cli import main
+from synod.cli.coordination import COMPACTED
 from tests.support.replica_process import replica_process
 
 

@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
 from replica.kv.operations import GrantLease
+from synod.cli import main
 from tests.support.trainings import wait_until
 
 pytestmark = pytest.mark.heavy

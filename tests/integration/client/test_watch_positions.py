@@ -7,7 +7,7 @@ import pytest
 
 import synod
 from replica.client import Put, connect, connect_async
-from replica.metadata import AsyncMetadata, Metadata
+from synod.metadata import AsyncMetadata, Metadata
 from tests.support.nodes import eventually, nodes
 from tests.support.virtual_time import run_in_virtual_time
 

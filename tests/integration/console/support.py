@@ -9,9 +9,9 @@ import pytest
 import uvicorn
 
 from replica.client import connect_async
-from replica.console import Settings, create_app
-from replica.console.web.coalescing import CoalescingProtocol
-from replica.metadata import AsyncMetadata
+from synod.console import Settings, create_app
+from synod.console.web.coalescing import CoalescingProtocol
+from synod.metadata import AsyncMetadata
 from tests.support.nodes import eventually
 
 BROWSER_MARKS = [

@@ -21,7 +21,7 @@ async def replica(tmp_path):
     """A replica of a cluster of one, as a process, and what it logs."""
     peer, client = free_addresses(2)
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "replica.cli", "serve", "--cluster", "test", "--replica", "1", "--bootstrap",
+        sys.executable, "-m", "synod.cli", "serve", "--cluster", "test", "--replica", "1", "--bootstrap",
         "--data", str(tmp_path / "data"), "--members", f"1={peer}/{client}", "--protocol", "null",
         "--set", f"listen.peer={peer}", "--set", f"listen.client={client}",
         "--set", "console.listen=127.0.0.1:0", "--set", "log.format=json",

@@ -5,7 +5,7 @@ import asyncio
 import httpx
 
 from deploy.administration.members import Members
-from replica.console import Settings, create_app
+from synod.console import Settings, create_app
 from tests.support.nodes import nodes
 
 

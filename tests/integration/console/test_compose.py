@@ -202,5 +202,5 @@ def test_the_manuals_recipes_for_teams_renewal_and_a_restore_with_the_same_ca(ch
         project("--profile", "backup", "down", "--volumes")
         follow(restore_ca, restore)
         project.wait_healthy("replica-1", "replica-2", "replica-3", "console")
-        python_on("reader", "-m", "replica.cli", "md", "download", "net", "--timeout", "60")
+        python_on("reader", "-m", "synod.cli", "md", "download", "net", "--timeout", "60")
         assert "of the team" in {path.read_text() for path in (tmp_path / "reader").rglob("weights")}

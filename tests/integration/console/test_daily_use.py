@@ -5,8 +5,8 @@ import asyncio
 import httpx
 import pytest
 
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import is_deleted
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.model import is_deleted
 from tests.integration.console.support import BROWSER_MARKS, populate, served
 from tests.support.space import contents, train
 

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
+from synod.metadata import AsyncMetadata
 from tests.integration.console.support import BROWSER_MARKS, served
 from tests.unit.console.test_results_first import COUNTERS, RESULTS
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from replica.metadata.storage.artifact_root import PROBE_FILE
+from synod.metadata.storage.artifact_root import PROBE_FILE
 from tests.integration.console.support import open_chromium
 from tests.integration.deploy.test_recovery_drill import Site, fill, shell
 from tests.support.containers import PROJECT, namespaces_skip_reason
@@ -136,7 +136,7 @@ def test_2_gb_travel_in_bounded_memory_while_one_of_two_consoles_is_killed(tmp_p
         for step, growing in (("upload", root), ("download", directory / "cache")):
             first = stack.enter_context(console_process(endpoints, root))
             record = ["md", "root", "--console", first.url, "--console", survivor.url]
-            subprocess.run([sys.executable, "-m", "replica.cli", *record], check=True, **options)
+            subprocess.run([sys.executable, "-m", "synod.cli", *record], check=True, **options)
             client = stack.enter_context(subprocess.Popen([sys.executable, "-c", TRANSFER, step], **options))
             stack.callback(client.kill)
             wait_until(

@@ -23,18 +23,18 @@ from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
 from replica.client.errors import InvalidArgument
-from replica.datasets.content import Unavailable
-from replica.datasets.content.errors import AccessDenied
-from replica.datasets.content.publishing import console_upload
-from replica.datasets.content.storage import console_client
-from replica.datasets.content.storage.http_connections import HttpConnections
-from replica.metadata import NotFound
-from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.storage import artifact_root
-from replica.metadata.tracking.connections import CONNECTIONS
 from replica.node.clients.access import hash_token
+from synod.cli import main
+from synod.datasets.content import Unavailable
+from synod.datasets.content.errors import AccessDenied
+from synod.datasets.content.publishing import console_upload
+from synod.datasets.content.storage import console_client
+from synod.datasets.content.storage.http_connections import HttpConnections
+from synod.metadata import NotFound
+from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.storage import artifact_root
+from synod.metadata.tracking.connections import CONNECTIONS
 from tests.integration.console.support import served
 from tests.support.nodes import free_addresses, shared_nodes
 from tests.support.s3 import BUCKET, s3_client, s3_server
@@ -185,7 +185,7 @@ def test_models_and_files_go_to_the_root_and_come_back(site, caplog):
 
 
 def test_a_large_manifest_travels_too(site, monkeypatch):
-    monkeypatch.setattr("replica.metadata.tracking.artifacts.files.MANIFEST_BYTES_MAX", 10)
+    monkeypatch.setattr("synod.metadata.tracking.artifacts.files.MANIFEST_BYTES_MAX", 10)
     site.record(site.console()[0])
     with site.run() as run:
         run.log_model(site.write("model/a", b"a").parent, name="directory")
@@ -483,7 +483,7 @@ def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypa
 
     monkeypatch.setattr(HttpConnections, "request", interrupted)
     bar = nullcontext(lambda *report: reports.append(report))
-    monkeypatch.setattr("replica.metadata.tracking.artifacts.files.progress_bar", lambda _label: bar)
+    monkeypatch.setattr("synod.metadata.tracking.artifacts.files.progress_bar", lambda _label: bar)
     with site.run() as run:
         assert run.log_artifact(bytes(4 << 20), "large")
     assert reports == [(done << 20, 4 << 20) for done in range(5)]

@@ -9,12 +9,12 @@ from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
-from replica.datasets.content import ContentError
-from replica.datasets.content.storage import http_proxy
-from replica.datasets.content.storage.http_proxy import Proxy, proxy_for, proxy_hint
-from replica.metadata.storage import artifact_root
-from replica.metadata.tracking.connections import CONNECTIONS
+from synod.cli import main
+from synod.datasets.content import ContentError
+from synod.datasets.content.storage import http_proxy
+from synod.datasets.content.storage.http_proxy import Proxy, proxy_for, proxy_hint
+from synod.metadata.storage import artifact_root
+from synod.metadata.tracking.connections import CONNECTIONS
 from tests.support.mlflow import console_process
 from tests.support.proxies import forward_proxy
 from tests.support.team_site import team_site

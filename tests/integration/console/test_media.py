@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
+from synod.metadata import AsyncMetadata
 from tests.integration.console.support import BROWSER_MARKS, served
 from tests.support.mlflow import mlflow_python, run_script
 

@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from replica.client import connect_async
-from replica.console import Settings, create_app
+from synod.console import Settings, create_app
 from tests.support.mlflow_routes import api_client, assert_budgets
 from tests.support.rounds import Meter, stop_timers
 

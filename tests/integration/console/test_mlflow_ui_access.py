@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from replica.client.errors import InvalidArgument
-from replica.console import Settings, create_app
+from synod.console import Settings, create_app
 
 pytestmark = pytest.mark.heavy
 

@@ -13,7 +13,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from deploy.security.certificates import CertificateAuthority
-from replica.datasets.content import Unavailable
+from synod.datasets.content import Unavailable
 from tests.integration.access.support import console_client, post_form
 from tests.support.mlflow import console_process
 from tests.support.mlflow_routes import API, FILES
@@ -31,7 +31,7 @@ async def test_readiness_follows_the_replicas_and_needs_no_credential(tmp_path, 
         responses = [await client.get(path, headers={"host": "10.0.0.7"}) for path in ("/health", "/ready")]
         return [(response.status_code, response.text) for response in responses]
 
-    monkeypatch.setattr("replica.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
+    monkeypatch.setattr("synod.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
     (tokens := tmp_path / "tokens.toml").write_text(f'[[tokens]]\nname = "a"\nsha256 = "{"a" * 64}"\nrole = "read"\n')
     async with nodes(tmp_path, 3, security__tokens=str(tokens)) as cluster:
         endpoints = ",".join(address for _, address in cluster.members.values())

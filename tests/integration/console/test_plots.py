@@ -7,7 +7,7 @@ import math
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
+from synod.metadata import AsyncMetadata
 from tests.integration.console.support import BROWSER_MARKS, served
 
 pytestmark = [*BROWSER_MARKS, pytest.mark.peers]

@@ -9,9 +9,9 @@ import httpx
 import pytest
 
 from replica.client import connect_async
-from replica.console import Settings, create_app
-from replica.datasets.content import download
-from replica.metadata import AsyncMetadata
+from synod.console import Settings, create_app
+from synod.datasets.content import download
+from synod.metadata import AsyncMetadata
 from tests.integration.console.support import served
 from tests.support.mlflow import mlflow_python, run_script
 from tests.support.s3 import BUCKET, s3_client, s3_server
@@ -97,13 +97,13 @@ async def test_an_unfinished_presigned_upload_is_removed(proxy, s3_url, monkeypa
             f"{MPU}/complete/{directory}", json=upload | {"parts": [{"part_number": 1, "etag": sent}]}
         )
         assert response.status_code == status, response.text
-    monkeypatch.setattr("replica.console.artifacts.s3.SWEEP_INTERVAL_S", 0)
+    monkeypatch.setattr("synod.console.artifacts.s3.SWEEP_INTERVAL_S", 0)
     await proxy.post(f"{MPU}/create/other", json={"path": "a"})
     assert parts_in_progress(s3_url, ending) == [1]
     if ending == "aborted":
         await proxy.post(f"{MPU}/abort/{ending}", json=upload)
     else:
-        monkeypatch.setattr("replica.console.artifacts.s3.ABANDONED_AFTER_S", -60)
+        monkeypatch.setattr("synod.console.artifacts.s3.ABANDONED_AFTER_S", -60)
         await proxy.post(f"{MPU}/create/other", json={"path": "a"})
     assert parts_in_progress(s3_url, ending) == []
 
@@ -111,7 +111,7 @@ async def test_an_unfinished_presigned_upload_is_removed(proxy, s3_url, monkeypa
 @pytest.mark.usefixtures("proxy")
 @pytest.mark.parametrize("presigned", [True, False])
 async def test_the_stock_client_transfers_a_run(secured, tmp_path, monkeypatch, s3_url, presigned):
-    monkeypatch.setattr("replica.console.mlflow.presigned.DIGEST_WAIT_S", None)
+    monkeypatch.setattr("synod.console.mlflow.presigned.DIGEST_WAIT_S", None)
     program = Path(__file__).parents[1] / "mlflow/programs/transfer_files.py"
     environment = {f"MLFLOW_ENABLE_PROXY_MULTIPART_{way}": str(presigned) for way in ("UPLOAD", "DOWNLOAD")}
     environment["MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE"] = str(16 << 20)

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
+from synod.metadata import AsyncMetadata
 from tests.integration.console.support import BROWSER_MARKS, served
 from tests.integration.console.test_plots import PLOT, drag_across_plot
 from tests.integration.test_tutorials import blocks

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError
 from deploy.commands.restore import restore_cluster
-from replica.cli import main
 from replica.client import Put, connect
+from synod.cli import main
 from tests.support.load import IncrementClient
 from tests.support.trainings import wait_until
 

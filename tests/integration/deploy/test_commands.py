@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.configuration.layout import save
-from replica.cli import main
 from replica.client import connect
+from synod.cli import main
 from tests.support.trainings import wait_until
 
 pytestmark = pytest.mark.heavy

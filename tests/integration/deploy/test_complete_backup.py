@@ -12,23 +12,23 @@ import fsspec
 import msgspec
 import pytest
 
-from replica.backup.complete import creation, locks, scratch
-from replica.backup.complete.locks import RepositoryLock
-from replica.backup.complete.pruning import prune
-from replica.backup.complete.snapshots import VERSION, CompleteBackups, CompleteSnapshot, StoreFiles
-from replica.cli import backup as backup_command
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.backup import owners
-from replica.metadata.backup.repository import BackupError
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.artifact_root import RootLocator
-from replica.metadata.traces.model import Span, Trace, TraceInfo
-from replica.metadata.traces.store import open_traces
-from replica.metadata.tracking.artifacts import files
 from replica.node.clients.access import hash_token
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader
+from synod.cli import backup as backup_command
+from synod.complete_backup import creation, locks, scratch
+from synod.complete_backup.locks import RepositoryLock
+from synod.complete_backup.pruning import prune
+from synod.complete_backup.snapshots import VERSION, CompleteBackups, CompleteSnapshot, StoreFiles
+from synod.metadata import Metadata
+from synod.metadata.backup import owners
+from synod.metadata.backup.repository import BackupError
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.artifact_root import RootLocator
+from synod.metadata.traces.model import Span, Trace, TraceInfo
+from synod.metadata.traces.store import open_traces
+from synod.metadata.tracking.artifacts import files
 from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
 from tests.support.restores import restorable_store

@@ -53,7 +53,7 @@ train("spanning", 3) if os.environ["SYNOD_PREFIX"] == "vision" else (input(), tr
 
 STUDY = """
 import optuna, os
-from replica.integrations.optuna import SynodBackend
+from synod.integrations.optuna import SynodBackend
 backend = SynodBackend(os.environ["SYNOD_ENDPOINTS"], options={"token": os.environ["SYNOD_TOKEN"]})
 study = optuna.create_study(storage=optuna.storages.JournalStorage(backend), study_name="s", load_if_exists=True)
 study.optimize(lambda trial: trial.suggest_float("x", 0, 1), n_trials=2)

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy import Cluster
-from replica.cli import main
 from replica.client import StorageFull, Store, SynodError, connect
+from synod.cli import main
 
 pytestmark = pytest.mark.heavy
 

@@ -221,7 +221,7 @@ def test_large_ranges_watches_and_backups_kill_no_replica_within_256_mb(store_im
         on_host(
             sys.executable,
             "-m",
-            "replica.cli",
+            "synod.cli",
             "backup",
             str(tmp_path / "backup"),
             "--endpoints",

@@ -16,9 +16,9 @@ from click.testing import CliRunner, Result
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.drivers.docker import LABEL, why_no_disk_faults
-from replica.cli import main
 from replica.client import SynodError, connect
 from replica.system.children import python_command
+from synod.cli import main
 from tests.support.clusters import wait_for_leader
 from tests.support.containers import (
     BASE,
@@ -247,7 +247,7 @@ class TestContainers:
         name = "my.py:PROTOCOL" if form == "file" else "partitioned"
         up = ["cluster", "up", "--driver", "docker", "--image", image, "--folder", str(folder), "--protocol", name]
         up += ["--base-port", "0", "--timeout", "300"]
-        subprocess.run(python_command("-m", "replica.cli", *up, cwd=tmp_path), cwd=tmp_path, check=True)
+        subprocess.run(python_command("-m", "synod.cli", *up, cwd=tmp_path), cwd=tmp_path, check=True)
         with connect(",".join(Cluster.open(folder).endpoints), timeout_s=60.0) as store:
             store.put("key", "value")
             assert [each.protocol.rpartition("/")[2] for each in store.status(timeout_s=60.0)] == [name] * 3

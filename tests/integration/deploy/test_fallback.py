@@ -8,10 +8,10 @@ from click.testing import CliRunner
 
 import synod
 from deploy.cluster import Cluster
-from replica.cli import main
-from replica.cli.connection import DEFAULT_ENDPOINTS
 from replica.client import Unavailable
 from replica.files.cluster_directory import is_in_service
+from synod.cli import main
+from synod.cli.connection import DEFAULT_ENDPOINTS
 
 pytestmark = pytest.mark.heavy
 
@@ -53,7 +53,7 @@ def store_of(tmp_path, monkeypatch):
         assert result.exit_code == 5, result.output
         return result.stderr.partition("<")[2].partition(">")[0]
 
-    monkeypatch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: False)
+    monkeypatch.setattr("synod.cli.local_store._is_listening", lambda _endpoints: False)
     monkeypatch.setattr("replica.client.connect", refuse)
     return run
 

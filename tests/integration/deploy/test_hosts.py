@@ -23,8 +23,8 @@ from deploy.drivers import find_driver
 from deploy.emulation import netem
 from deploy.emulation.topology import load_topology
 from deploy.local_cluster.claims import Claim
-from replica.cli import main
 from replica.client import connect
+from synod.cli import main
 from tests.support.hosts import CLOCK_OFFSETS_S, Hosts, hosts_skip_reason, running_hosts
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(3600)]

@@ -14,8 +14,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError
-from replica.cli import main
 from replica.client import NotCommitted, SynodError, connect
+from synod.cli import main
 from tests.support.marks import slow
 
 KEYS = 20

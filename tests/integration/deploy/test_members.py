@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.health import serving
-from replica.cli import main
 from replica.client import connect
+from synod.cli import main
 from tests.support.clusters import wait_for_all, wait_for_leader
 from tests.support.marks import slow
 

@@ -16,9 +16,9 @@ from click.testing import CliRunner, Result
 from deploy.administration import admin
 from deploy.administration.members import Members
 from deploy.health import serving
-from replica.cli import main
 from replica.client import connect
 from replica.wire.v1 import admin_pb2
+from synod.cli import main
 from tests.support.nodes import LONG_ELECTION_TIMEOUTS, free_addresses
 
 pytestmark = pytest.mark.heavy
@@ -54,7 +54,7 @@ class ManualCluster:
         with (self.folder / f"log-{replica}").open("wb") as log:
             self.processes[replica] = subprocess.Popen(
                 [
-                    *(sys.executable, "-m", "replica.cli", "serve", how, "--cluster", "by-hand", "--members", members),
+                    *(sys.executable, "-m", "synod.cli", "serve", how, "--cluster", "by-hand", "--members", members),
                     *("--replica", str(replica), "--data", str(self.folder / f"data-{replica}")),
                     *("--set", f"listen.peer={peer}", "--set", f"listen.client={client}", "--set", "log.format=json"),
                     *("--set", f"protocol.options={LONG_ELECTION_TIMEOUTS}"),

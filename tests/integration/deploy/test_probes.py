@@ -9,8 +9,8 @@ from click.testing import CliRunner
 
 from deploy import health
 from deploy.security.certificates import CertificateAuthority
-from replica.cli import main
 from replica.node.availability import Condition
+from synod.cli import main
 from tests.integration.node.test_conformance import http_get
 from tests.integration.node.test_security import listener
 from tests.support.containers import PROJECT

@@ -11,17 +11,17 @@ from deploy import Cluster
 from deploy.administration import admin
 from replica.backup.online import merge_newest
 from replica.backup.retention import next_backup, prune
-from replica.cli import main
 from replica.client import connect
 from replica.client.port import PortOptions
 from replica.gateways.etcd import bolt
 from replica.kv.export import tombstone
 from replica.kv.operations import KeyValue
-from replica.metadata.tracking.local import LocalPort
 from replica.node.clients.access import hash_token
 from replica.node.seeding import Seed
 from replica.storage.data_directory import read_identity
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupWriter, write_backup
+from synod.cli import main
+from synod.metadata.tracking.local import LocalPort
 from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
 
@@ -38,7 +38,7 @@ def synod(command, status=0, **options):
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
-    monkeypatch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: False)
+    monkeypatch.setattr("synod.cli.local_store._is_listening", lambda _endpoints: False)
     write_backup(Path("backup"), BackupHeader(1, "c", 1, leases=((5, 600_000),)), [ITEM])
     Path("1.toml").write_text('cluster = "c"\nreplica = 1\ndata = "lib/1"\nmembers = [{replica = 1, peer = "h:1"}]\n')
 
@@ -88,7 +88,7 @@ def test_the_local_store_is_not_mistaken_for_a_cluster(monkeypatch):
     assert "Compose" not in synod("restore backup --replace --endpoints local:").stderr
     before = sorted(Path("home").rglob("*"))
     with monkeypatch.context() as patch:
-        patch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: True)
+        patch.setattr("synod.cli.local_store._is_listening", lambda _endpoints: True)
         assert "--endpoints local:" in synod("restore backup --replace", 2).stderr
     monkeypatch.setenv("SYNOD_CLUSTER", "stopped")
     Cluster.create(Path("stopped"), replicas=1, base_port=0)

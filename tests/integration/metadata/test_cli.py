@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.cli.md.runs import plot_lines
 from replica.client import connect
-from replica.metadata import Metadata, Point
-from replica.metadata.lifecycle.trash import set_experiment_deleted
-from replica.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
+from synod.cli import main
+from synod.cli.md.runs import plot_lines
+from synod.metadata import Metadata, Point
+from synod.metadata.lifecycle.trash import set_experiment_deleted
+from synod.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
 from tests.support.replica_process import replica_process
 from tests.unit.metadata.transfer.test_mlflow import database as mlflow_database
 
@@ -224,7 +224,7 @@ def test_a_tree_marks_repeated_nodes_and_terminates_on_cycles() -> None:
 
 
 def test_svg_without_graphviz_fails_with_advice(monkeypatch) -> None:
-    monkeypatch.setattr("replica.metadata.rendering.graphs.shutil.which", lambda _name: None)
+    monkeypatch.setattr("synod.metadata.rendering.graphs.shutil.which", lambda _name: None)
     with pytest.raises(NoGraphviz, match="install Graphviz"):
         svg("digraph {}")
 

@@ -62,7 +62,7 @@ def test_two_trainings_and_the_console_share_the_local_store(laptop, tmp_path):
     subprocess.run([*git, "init", "-q"], check=True)
     subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "first"], check=True)
     commit = subprocess.run([*git, "rev-parse", "HEAD"], check=True, capture_output=True, text=True).stdout.strip()
-    command = [sys.executable, "-m", "replica.cli", "console", "--port", "0", "--endpoints", "local:"]
+    command = [sys.executable, "-m", "synod.cli", "console", "--port", "0", "--endpoints", "local:"]
     with subprocess.Popen(command, env=laptop.environment, stdout=subprocess.PIPE, text=True) as console:
         try:
             address = re.search(r"http://\S+/", console.stdout.readline())[0]

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from replica.metadata.storage.keys import LAYOUT
+from synod.metadata.storage.keys import LAYOUT
 from tests.support.local_store import lasting_tmp_path  # noqa: F401
 from tests.support.releases import LAST_AT_LEVEL_2, released_sources
 from tests.support.trainings import Workstation, stop_local_replica

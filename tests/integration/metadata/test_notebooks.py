@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import synod
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.trainings import TIMEOUT_S
 
 pytestmark = pytest.mark.heavy

@@ -17,9 +17,9 @@ testing = pytest.importorskip("optuna.testing.pytest_storages")
 
 from deploy import Cluster  # noqa: E402 - after the check that Optuna is installed
 from replica.client import TooLarge, connect  # noqa: E402
-from replica.integrations.optuna import SynodBackend  # noqa: E402
-from replica.integrations.optuna import storage as storage_at  # noqa: E402
-from replica.integrations.optuna.example import run  # noqa: E402
+from synod.integrations.optuna import SynodBackend  # noqa: E402
+from synod.integrations.optuna import storage as storage_at  # noqa: E402
+from synod.integrations.optuna.example import run  # noqa: E402
 
 NAMES = itertools.count(1)
 SECONDS_BETWEEN_KILLS = 3.0

@@ -3,7 +3,7 @@
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 from tests.support.releases import released_sources, run_cli
 from tests.support.replica_process import replica_process
 

@@ -3,7 +3,7 @@
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, NeedsTotalOrder
+from synod.metadata import AsyncMetadata, NeedsTotalOrder
 from tests.support.nodes import nodes
 
 pytestmark = pytest.mark.heavy

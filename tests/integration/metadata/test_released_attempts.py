@@ -8,9 +8,9 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main as cli
-from replica.metadata.check import check
-from replica.metadata.storage.keys import Keys
+from synod.cli import main as cli
+from synod.metadata.check import check
+from synod.metadata.storage.keys import Keys
 from tests.support.releases import (
     LAST_AT_LEVEL_3,
     LAST_AT_LEVEL_4,

@@ -8,10 +8,10 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
 from tests.support.releases import environment_of, released_sources, with_each_older_client
 
 NAMES = [f"train/metric_{number}" for number in range(30)]

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import synod
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.transfer import export, import_records, read_lines, write_lines
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.transfer import export, import_records, read_lines, write_lines
 from tests import formats
 from tests.support.releases import (
     LAST_AT_BASE_LEVEL,

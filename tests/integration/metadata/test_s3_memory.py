@@ -17,8 +17,8 @@ import os, re, shutil, sys
 from contextlib import contextmanager
 from pathlib import Path
 import pandas, pyarrow, synod
-from replica.datasets.content.publishing import chunker
-from replica.metadata.tracking.artifacts.files import fetch_files
+from synod.datasets.content.publishing import chunker
+from synod.metadata.tracking.artifacts.files import fetch_files
 
 def megabytes(field):
     return int(re.search(field + r":\s*(\d+)", Path("/proc/self/status").read_text())[1]) * 1024 // 10**6

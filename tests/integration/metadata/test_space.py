@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
-from replica.metadata import AsyncMetadata
+from synod.cli import main
+from synod.metadata import AsyncMetadata
 from tests.support.space import contents, train
 
 pytestmark = pytest.mark.heavy

@@ -12,11 +12,11 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md.import_export import import_command
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.check import check
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.transfer.tensorboard.job import import_tensorboard
+from synod.cli.md.import_export import import_command
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.check import check
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.transfer.tensorboard.job import import_tensorboard
 from tests.model.copies.world import interrupted
 from tests.support.peers import PEERS_DIRECTORY
 

@@ -8,7 +8,7 @@ import pytest
 
 import synod
 from replica.client.port import PortOptions
-from replica.metadata.tracking.local import LocalPort
+from synod.metadata.tracking.local import LocalPort
 from tests.support import windows_client
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import TIMEOUT_S, stop_local_replica

@@ -20,9 +20,9 @@ import pytest
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from deploy import Cluster
 from replica.client import connect
-from replica.metadata.batching import map_concurrently
-from replica.metadata.check import check
-from replica.metadata.index.engine import BEHIND_REVISIONS
+from synod.metadata.batching import map_concurrently
+from synod.metadata.check import check
+from synod.metadata.index.engine import BEHIND_REVISIONS
 from tests.integration.mlflow.random_calls import Call, RandomCalls
 from tests.integration.mlflow.random_trace_calls import trace_calls
 from tests.support.index_faults import FAULTS, IndexFiles

@@ -13,7 +13,7 @@ import pytest
 
 import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
-from replica.metadata.tracking.local import LocalPort
+from synod.metadata.tracking.local import LocalPort
 from tests.support.mlflow import console_process, mlflow_python, run_script
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.skipif(not find_spec("mlflow"), reason="needs the extra mlflow")]
@@ -45,7 +45,7 @@ client.set_registered_model_alias("tree", "notes", "2")
 
 KILLED_AFTER = """
 import os, sys, mlflow
-from replica.cli import main
+from synod.cli import main
 
 method = sys.argv.pop(1)
 call = getattr(mlflow.MlflowClient, method)
@@ -97,7 +97,7 @@ def train(md):
 
 
 def export(url, killed_after=None, status=0):
-    program = ["-c", KILLED_AFTER, killed_after] if killed_after else ["-m", "replica.cli"]
+    program = ["-c", KILLED_AFTER, killed_after] if killed_after else ["-m", "synod.cli"]
     command = [sys.executable, *program, "md", "export", "mlflow", url, "--json"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == (-9 if killed_after else status), (killed_after, done.stdout, done.stderr)
@@ -176,6 +176,6 @@ def test_what_was_imported_from_a_server_is_not_copied_back_to_it(servers, tmp_p
     before = read(servers.mlflow)
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/other")
     command = ["md", "import", "mlflow", f"sqlite:///{tmp_path}/mlflow.db", "--copy-artifacts"]
-    subprocess.run([sys.executable, "-m", "replica.cli", *command], check=True)
+    subprocess.run([sys.executable, "-m", "synod.cli", *command], check=True)
     assert export(servers.mlflow)["added"] == {}
     assert read(servers.mlflow) == before

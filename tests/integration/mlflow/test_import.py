@@ -19,10 +19,10 @@ from click.testing import CliRunner
 
 import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
-from replica.cli import main
-from replica.metadata.check import check
-from replica.metadata.transfer import import_records
-from replica.metadata.transfer.from_mlflow import read_mlflow
+from synod.cli import main
+from synod.metadata.check import check
+from synod.metadata.transfer import import_records
+from synod.metadata.transfer.from_mlflow import read_mlflow
 from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
 from tests.support.postgresql import PASSWORD, postgresql_server
 from tests.support.replica_process import replica_process
@@ -35,8 +35,8 @@ LIVE = PROGRAMS / "live_for_import.py"
 
 DIE_MIDWAY = """
 import os, sys, synod
-from replica.metadata.transfer import import_records
-from replica.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer import import_records
+from synod.metadata.transfer.from_mlflow import read_mlflow
 
 endpoint, place, artifacts = sys.argv[1:]
 source = read_mlflow(place, artifacts=artifacts, copy_artifacts=True)

@@ -8,8 +8,8 @@ import pytest
 import synod
 from deploy import Cluster
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.check import check
+from synod.metadata import Metadata
+from synod.metadata.check import check
 from tests.support.mlflow import console_process, mlflow_python, run_script
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 from deploy.security.certificates import CertificateAuthority
 from replica.access.passwords import password_token
-from replica.cli import main
 from replica.client import MaybeCommitted, PermissionDenied, Unauthenticated, Unsupported, connect_async
 from replica.kv import operations as kv
 from replica.kv.auth.records import Proof, Token
@@ -24,6 +23,7 @@ from replica.node.maintenance import housekeeping
 from replica.node.telemetry.health_state import Check
 from replica.transport import LinkFault
 from replica.wire import typed as wire
+from synod.cli import main
 from tests.integration.node.test_security import client, client_tls, start
 from tests.integration.node.test_stream_forwarding import behind_nat, follower_address, write_tokens
 from tests.support.nodes import RawSession, RequestRejected, admin, attach, eventually, free_addresses, nodes, state_of

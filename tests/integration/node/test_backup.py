@@ -14,7 +14,6 @@ from click.testing import CliRunner, Result
 from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_embedded, restore_replica
 from replica.backup.summary import requires_login
-from replica.cli import main
 from replica.client import MaybeCommitted, Unauthenticated, connect_async
 from replica.kv.export import Entry
 from replica.kv.history_origin import REVISION_GAP
@@ -26,6 +25,7 @@ from replica.rpc import RpcError
 from replica.storage.data_directory import read_identity
 from replica.storage.snapshots.backup import BackupHeader, BackupReader, write_backup
 from replica.wire import typed as wire
+from synod.cli import main
 from tests.support.marks import slow
 from tests.support.nodes import Nodes, admin, eventually, failure_of, free_addresses, nodes, state_of
 

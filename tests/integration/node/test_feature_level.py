@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from replica.cli.status import features
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
+from synod.cli.status import features
 from tests.support.nodes import eventually, nodes, state_of
 from tests.support.releases import imitate_release
 

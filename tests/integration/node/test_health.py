@@ -13,10 +13,10 @@ from deploy import Cluster
 from deploy.emulation.disk_faults import unsupported_reason
 from deploy.health import serving
 from deploy.security.certificates import CertificateAuthority
-from replica.cli import main
 from replica.client import connect_async
-from replica.console.pages.cluster import problems
 from replica.node.availability import Condition
+from synod.cli import main
+from synod.console.pages.cluster import problems
 from tests.integration.node.test_conformance import etcd, http_get
 from tests.integration.node.test_security import HOSTS, client, listener
 from tests.support.certificates import redate

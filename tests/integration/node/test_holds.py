@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, StaleRevision
-from replica.metadata.backup import api, creation
-from replica.metadata.transfer import export
+from synod.metadata import AsyncMetadata, StaleRevision
+from synod.metadata.backup import api, creation
+from synod.metadata.transfer import export
 from tests.support.nodes import eventually, nodes
 
 pytestmark = pytest.mark.heavy

@@ -7,11 +7,11 @@ from contextlib import AsyncExitStack
 import pytest
 
 from replica.backup import online, streams
-from replica.backup.complete.snapshots import CompleteBackups
 from replica.client import connect_async
 from replica.kv import operations as kv
 from replica.node.persistence import scans
 from replica.storage.snapshots.backup import BackupReader
+from synod.complete_backup.snapshots import CompleteBackups
 from tests.support.nodes import nodes
 
 from .test_auth import partition, ready

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy import Cluster
-from replica.cli import main
 from replica.kv.features import LEVEL_2
+from synod.cli import main
 from tests.support.nodes import nodes
 from tests.support.releases import imitate_release
 

@@ -10,7 +10,6 @@ import tomli_w
 from click.testing import CliRunner
 
 from deploy import health
-from replica.cli import main
 from replica.client import connect_async
 from replica.gateways import make_gateway
 from replica.node.config import ConfigurationError, load_config
@@ -21,6 +20,7 @@ from replica.rpc import Channel
 from replica.text.addresses import split_address
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.cli import main
 from tests.support.nodes import eventually, free_addresses, nodes, quiet_logger
 
 BASE = {"cluster": "c", "replica": 1, "data": "unused", "members": "1=a:1/a:2"}

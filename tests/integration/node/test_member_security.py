@@ -5,11 +5,11 @@ import shlex
 import pytest
 
 from deploy.security.certificates import CertificateAuthority
-from replica.cli.serve import read_config, serve
 from replica.client import Unauthenticated, connect_async
 from replica.gateways import make_gateway
 from replica.node.clients.access import hash_token
 from replica.node.replica import Replica
+from synod.cli.serve import read_config, serve
 from tests.support.marks import slow
 from tests.support.nodes import eventually, free_addresses, nodes, quiet_logger
 

@@ -28,7 +28,7 @@ from tests.support.nodes import WAIT_TIMEOUT_S, RawSession, free_addresses
 pytestmark = pytest.mark.heavy
 
 ROOT = Path(__file__).resolve().parents[3]
-SYNOD = [sys.executable, "-c", "from replica.cli import main; main()"]
+SYNOD = [sys.executable, "-c", "from synod.cli import main; main()"]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
@@ -288,7 +288,7 @@ def test_a_wall_clock_jump_expires_no_lease_and_does_not_stop_the_replica(config
     offset.write_text("0")
     program = (
         f"import time; date = time.time; time.time = lambda: date() + float(open({str(offset)!r}).read()); "
-        "from replica.cli import main; main()"
+        "from synod.cli import main; main()"
     )
     with (
         serving("--config", configuration, "--bootstrap", program=(sys.executable, "-c", program)) as (process, fields),

@@ -10,7 +10,6 @@ from click.testing import CliRunner
 
 import replica.node.peers.protocols
 from deploy.administration.members import ChangeRejected, Members
-from replica.cli import main
 from replica.client import Unsupported, connect_async
 from replica.consensus.registry import BUILT_IN, available, find_protocol
 from replica.node.errors import BadDataDirectory
@@ -18,6 +17,7 @@ from replica.rpc import Channel
 from replica.storage.quorum_loss import force_new_cluster
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.cli import main
 from tests.integration.node.test_feature_level import start_as_old
 from tests.support.etcd import call
 from tests.support.nodes import admin, attach, eventually, free_addresses, nodes

@@ -10,9 +10,9 @@ import fsspec
 import pytest
 
 import synod
-from replica.datasets.content.cache import CACHE_VARIABLE
-from replica.metadata.backup.repository import VERSION as BACKUP_VERSION
 from replica.node.startup import format_data_directory
+from synod.datasets.content.cache import CACHE_VARIABLE
+from synod.metadata.backup.repository import VERSION as BACKUP_VERSION
 from tests.formats import releases
 from tests.formats.releases.__main__ import (
     ARTIFACTS,

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.client import StorageFull, connect, connect_async
 from replica.kv import operations as kv
 from replica.kv.retention import Retention
-from replica.metadata import Metadata, NotFound
 from replica.node.leader.revision_samples import NAME
 from replica.storage.disk.space import SpaceGuard
 from synod import start_run
+from synod.cli import main
+from synod.metadata import Metadata, NotFound
 from tests.support.nodes import eventually, nodes, shared_nodes, state_of
 
 pytestmark = pytest.mark.heavy

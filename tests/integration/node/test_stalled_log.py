@@ -62,7 +62,7 @@ def test_a_replica_serves_and_stops_while_its_pipe_is_full(tmp_path):
     settings = {"CLUSTER": "test", "REPLICA": "1", "DATA": str(tmp_path / "data"), "BOOTSTRAP": "true"}
     settings |= {"MEMBERS": f"1={peer}/{client}", "LISTEN_PEER": peer, "LISTEN_CLIENT": client}
     environment = os.environ | {f"SYNOD_{name}": value for name, value in settings.items()}
-    command = [sys.executable, "-m", "replica.cli", "serve"]
+    command = [sys.executable, "-m", "synod.cli", "serve"]
     with subprocess.Popen(command, env=environment, stdout=writer, stderr=writer) as replica:
         try:
             with synod.connect(client, timeout_s=2 * WAIT_TIMEOUT_S) as store:

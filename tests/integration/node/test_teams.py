@@ -8,13 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
 from replica.client import PermissionDenied
 from replica.client.auth import AsyncAuth
 from replica.client.teams import teams_of
 from replica.kv.auth.records import Level
 from replica.kv.auth.rights import token_rights
 from replica.kv.operations import Identity
+from synod.cli import main
 from tests.support.nodes import shared_nodes
 
 pytestmark = pytest.mark.heavy

@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError
-from replica.cli import main
 from replica.node.errors import BadDataDirectory
+from synod.cli import main
 from tests.integration.node.test_protocol_switch import all_run, all_voting, connect, endpoints, started, switch
 from tests.support.nodes import eventually, free_addresses
 

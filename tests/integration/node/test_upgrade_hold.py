@@ -8,10 +8,10 @@ from click.testing import CliRunner
 
 from deploy.administration.members import Members
 from deploy.commands.upgrade import upgrade
-from replica.cli import main
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.wire import typed as wire
+from synod.cli import main
 from tests.integration.node.test_feature_level import levels, start_as_old
 from tests.support.nodes import eventually, free_addresses, nodes, state_of
 

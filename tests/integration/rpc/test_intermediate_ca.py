@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from replica.datasets.content.storage.http_connections import HttpConnections
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.rpc.tls import HTTP1, Contexts
 from replica.system.https import trust_intermediates
+from synod.datasets.content.storage.http_connections import HttpConnections
 
 from .test_tls import serving
 

@@ -9,16 +9,16 @@ import pytest
 
 import synod
 from replica.client import connect_async
-from replica.console import Settings, create_app
-from replica.datasets.content import AccessDenied, Unavailable, WriteFailed, download, upload
-from replica.datasets.content.storage.listing import list_files
-from replica.datasets.content.storage.sources import Source
-from replica.datasets.content.transfer import describe
-from replica.metadata import AsyncMetadata
-from replica.metadata.backup import api as backups
-from replica.metadata.storage.file_paths import upload_directory
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.tracking.artifacts.files import fetch_files
+from synod.console import Settings, create_app
+from synod.datasets.content import AccessDenied, Unavailable, WriteFailed, download, upload
+from synod.datasets.content.storage.listing import list_files
+from synod.datasets.content.storage.sources import Source
+from synod.datasets.content.transfer import describe
+from synod.metadata import AsyncMetadata
+from synod.metadata.backup import api as backups
+from synod.metadata.storage.file_paths import upload_directory
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.tracking.artifacts.files import fetch_files
 from tests.integration.access.support import console_client
 from tests.support.file_names import contents, make
 from tests.support.object_stores import PAGE_ITEMS
@@ -308,7 +308,7 @@ def test_a_refusal_names_its_cause_and_is_not_retried(storage, tmp_path):
 
 @every_service
 async def test_a_console_is_ready_only_if_its_bucket_exists(storage, console, caplog, monkeypatch):
-    monkeypatch.setattr("replica.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
+    monkeypatch.setattr("synod.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
     assert (await console.get("/ready")).text == "OK"
     async with console_client("memory:", storage.url.replace(BUCKET, "mistyped", 1)) as mistyped:
         assert (await mistyped.get("/ready")).text == "the artifact root is unreachable"

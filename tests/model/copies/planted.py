@@ -1,9 +1,9 @@
 """Planted bugs in restore and import. The first is how release 0.4.0 matched objects."""
 
-from replica.metadata.attempts.copy_merge import AttemptMerge
-from replica.metadata.transfer.edges import EdgeLoader
-from replica.metadata.transfer.matching import Matcher
-from replica.metadata.transfer.planner import ImportPlanner
+from synod.metadata.attempts.copy_merge import AttemptMerge
+from synod.metadata.transfer.edges import EdgeLoader
+from synod.metadata.transfer.matching import Matcher
+from synod.metadata.transfer.planner import ImportPlanner
 from tests.model.planted import PlantedBug
 
 

@@ -13,14 +13,14 @@ from unittest import mock
 
 import synod
 from replica.client import Options, Store
-from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.backup import repository, restoration
-from replica.metadata.check import check
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import to_location
-from replica.metadata.storage.keys import ALIAS, EdgeCode, leading_id, trailing_id
 from replica.node.embedded import file_port
+from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.backup import repository, restoration
+from synod.metadata.check import check
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_paths import to_location
+from synod.metadata.storage.keys import ALIAS, EdgeCode, leading_id, trailing_id
 from tests.model.copies.model import Run, State, Version
 from tests.model.world import TIMEOUT_S
 

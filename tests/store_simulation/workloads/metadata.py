@@ -5,9 +5,9 @@ from itertools import pairwise
 from pathlib import Path
 
 from replica.client.errors import NotCommitted
-from replica.metadata.check import check
-from replica.metadata.errors import RunLost, StaleRevision
-from replica.metadata.store import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.errors import RunLost, StaleRevision
+from synod.metadata.store import AsyncMetadata
 
 from .client import Workload
 from .journal import require

@@ -20,7 +20,7 @@ from tests.support.nodes import nodes
 from tests.support.replica_logs.startup.sitecustomize import DIRECTORY_VARIABLE
 from tests.support.trainings import local_replica_pid
 
-SYNOD = [sys.executable, "-m", "replica.cli"]
+SYNOD = [sys.executable, "-m", "synod.cli"]
 
 GRPCIO_SERVER = """
 import asyncio, logging, sys, grpc

@@ -11,8 +11,8 @@ from bench.micro.micro_metadata.organisation import candidates
 from bench.micro.micro_metadata.scale import LAYER, fill
 from bench.micro.micro_metadata.workload import metadata_mix, steps
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
 
 
 @pytest.mark.heavy

@@ -34,5 +34,5 @@ def test_copied_runs_go_through_all_steps_and_stay_consistent(tmp_path):
     assert results["steps"]["replace"]["heap_mb"]["4"] > 0
     assert results["keys"] > 36_000
     with running_cluster(tmp_path / "cluster") as cluster:
-        check = python_command("-m", "replica.cli", "md", "check", "--files")
+        check = python_command("-m", "synod.cli", "md", "check", "--files")
         subprocess.run([*check, "--endpoints", ",".join(cluster.endpoints)], check=True)

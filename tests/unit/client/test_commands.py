@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from replica.cli import main
-from replica.cli.encoding import escape_bytes, jsonable
 from replica.wire.typed import StatusReply
+from synod.cli import main
+from synod.cli.encoding import escape_bytes, jsonable
 
 
 @pytest.fixture
@@ -251,7 +251,7 @@ def test_the_error_for_an_oversized_document_names_the_limit(synod, document, na
 
 
 def test_a_huge_document_is_refused_before_it_is_parsed(synod, monkeypatch):
-    monkeypatch.setattr("replica.cli.txn.DOCUMENT_BYTES_MAX", 100)
+    monkeypatch.setattr("synod.cli.txn.DOCUMENT_BYTES_MAX", 100)
     result = synod("txn", stdin="[" * 101)
     assert result.exit_code == 2
     assert "more than 100 bytes" in result.stderr

@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from replica.client import connect_async
-from replica.console import Settings, create_app
-from replica.metadata import AsyncMetadata
+from synod.console import Settings, create_app
+from synod.metadata import AsyncMetadata
 from tests.support.rounds import stop_timers
 from tests.support.shortcuts import shortcuts
 

@@ -11,14 +11,14 @@ import httpx
 import pytest
 
 from replica.client import connect_async
-from replica.console import Settings, create_app
-from replica.console.artifacts.root import ArtifactRoot, check_path
-from replica.console.mlflow.file_names import decode_name, listed_names
-from replica.datasets.content import UnsafeName, download
-from replica.metadata import AsyncMetadata
-from replica.metadata.model import now_ms
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.uploads.files import record_upload
+from synod.console import Settings, create_app
+from synod.console.artifacts.root import ArtifactRoot, check_path
+from synod.console.mlflow.file_names import decode_name, listed_names
+from synod.datasets.content import UnsafeName, download
+from synod.metadata import AsyncMetadata
+from synod.metadata.model import now_ms
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.uploads.files import record_upload
 from tests.support.nodes import eventually
 from tests.support.sweeps import sweep
 

@@ -8,7 +8,7 @@ import uvicorn
 from starlette.responses import Response
 from uvicorn.server import ServerState
 
-from replica.console.web.coalescing import BUFFER_BYTES_MAX, CoalescingProtocol, CoalescingTransport
+from synod.console.web.coalescing import BUFFER_BYTES_MAX, CoalescingProtocol, CoalescingTransport
 
 
 def socket_transport():

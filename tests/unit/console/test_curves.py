@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from replica.console.plots.curves import DRAWN_MAX, downsample, draw, moving_average
+from synod.console.plots.curves import DRAWN_MAX, downsample, draw, moving_average
 
 pytestmark = pytest.mark.heavy
 

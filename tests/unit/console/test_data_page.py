@@ -73,7 +73,7 @@ async def test_a_package_with_large_annotations_is_not_read(console, monkeypatch
     labels = await publish(console, "labels", "annotation", of=[rows], data={"id": [1], "label": ["joined"]})
     package = await console.md.package("p", [rows, labels])
     assert "<td>joined</td>" in await page(console, package)
-    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 10)
+    monkeypatch.setattr("synod.console.pages.data.COMPUTED_BYTES_MAX", 10)
     assert "too large to read here" in await page(console, package)
 
 
@@ -87,8 +87,8 @@ async def test_a_preview_reads_a_limited_number_of_bytes(console, tmp_path, monk
     both = await publish(console, data=tmp_path / "t", copy=True)
     large = await publish(console, data=tmp_path / f"t/1.{suffix}", copy=True)
     assert "<td>part1row22</td>" in await page(console, both)
-    monkeypatch.setattr("replica.console.tables.data_previews.TABLE_BYTES_MAX", 5000)
-    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 0)
+    monkeypatch.setattr("synod.console.tables.data_previews.TABLE_BYTES_MAX", 5000)
+    monkeypatch.setattr("synod.console.pages.data.COMPUTED_BYTES_MAX", 0)
     text = await page(console, both)
     assert ("<td>part0row0</td>" in text, "<td>part1row22</td>" in text) == (True, False)
     assert "to read: open it in Python" in await page(console, large)
@@ -161,13 +161,13 @@ EXPANDING = {
 async def test_a_small_file_is_not_decoded_without_limit(console, tmp_path, monkeypatch, name):
     EXPANDING[name](tmp_path / name)
     version = await publish(console, data=tmp_path / name, copy=True)
-    monkeypatch.setattr("replica.console.pages.data.AUTOMATIC_BYTES_MAX", 100_000)
+    monkeypatch.setattr("synod.console.pages.data.AUTOMATIC_BYTES_MAX", 100_000)
     text = await page(console, version)
     assert ("Compute the profile" in text, "Not everything" in text) == (True, False)
-    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
+    monkeypatch.setattr("synod.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
     for parameters in ({"profile": 1}, {"with": version.name}):
         assert "when decoded" in await page(console, version, **parameters)
-    monkeypatch.setattr("replica.console.tables.data_previews.TABLE_BYTES_MAX", 100_000)
+    monkeypatch.setattr("synod.console.tables.data_previews.TABLE_BYTES_MAX", 100_000)
     assert "when decoded" in await page(console, version)
 
 
@@ -181,7 +181,7 @@ async def test_columns_that_share_a_buffer_are_not_decoded(console, tmp_path, ne
 async def test_annotations_are_not_decoded_without_limit(console, monkeypatch):
     rows = await publish(console, data={"id": range(200)}, key="id")
     labels = await publish(console, "labels", "annotation", of=[rows], data=REPEATED.add_column(0, "id", [range(200)]))
-    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
+    monkeypatch.setattr("synod.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
     assert "when decoded" in await page(console, await console.md.package("p", [rows, labels]))
 
 
@@ -198,7 +198,7 @@ async def test_columns_that_arrow_cannot_read_as_a_dictionary_are_shown(console,
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce the memory limit")
 def test_a_sheet_that_would_exhaust_the_memory_exceeds_every_limit(tmp_path):
-    from replica.datasets.content.tables.sheet_size import measure_sheet
+    from synod.datasets.content.tables.sheet_size import measure_sheet
 
     write_cells(tmp_path / "t.xlsx", [(100_000, 900, 1)])
     assert measure_sheet((tmp_path / "t.xlsx").read_bytes(), "Sheet1") == sys.maxsize

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from replica.metadata import AsyncMetadata
-from replica.metadata.lifecycle.trash import cause_of
-from replica.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
-from replica.metadata.transfer import export, import_records
+from synod.metadata import AsyncMetadata
+from synod.metadata.lifecycle.trash import cause_of
+from synod.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
+from synod.metadata.transfer import export, import_records
 from tests.support.space import train
 from tests.unit.console.test_deletion import api, root  # noqa: F401 - a fixture
 

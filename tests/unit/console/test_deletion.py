@@ -2,8 +2,8 @@
 
 import pytest
 
-from replica.metadata import AsyncMetadata, Referenced
-from replica.metadata.mlflow import MlflowStore
+from synod.metadata import AsyncMetadata, Referenced
+from synod.metadata.mlflow import MlflowStore
 from tests.support.space import contents, train
 from tests.unit.console.test_actions import form_key
 from tests.unit.metadata.space.test_interleavings import Interleaved

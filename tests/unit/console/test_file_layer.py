@@ -10,15 +10,15 @@ import threading
 import pytest
 
 from replica.client import connect_async
-from replica.console.artifacts.root import PendingFile
-from replica.console.mlflow import hashing, uploads, version_files
-from replica.datasets.content import Changed, NoData
-from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.storage.sources import local_path
-from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.backup.api import backup, restore
-from replica.metadata.check import check
-from replica.metadata.uploads import file_locks, manifests
+from synod.console.artifacts.root import PendingFile
+from synod.console.mlflow import hashing, uploads, version_files
+from synod.datasets.content import Changed, NoData
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata.backup.api import backup, restore
+from synod.metadata.check import check
+from synod.metadata.uploads import file_locks, manifests
 from tests.support.file_site import FileSite, Refused
 from tests.support.mlflow_routes import api_client
 from tests.support.nodes import eventually
@@ -525,5 +525,5 @@ async def test_a_download_does_not_read_the_records_of_all_files(site, monkeypat
     await site.put(run, "deleted", b"d")
     await site.md.delete((await site.md.files(run))["deleted"], remove_files=False)
     uri = await site.download_uri(await site.register(run, "model"))
-    monkeypatch.delattr("replica.metadata.space.released.FileGroup")
+    monkeypatch.delattr("synod.metadata.space.released.FileGroup")
     assert await site.proxied(uri) == MODEL

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from prometheus_client import generate_latest
 
-from replica.metadata.index.engine import DerivedIndex
+from synod.metadata.index.engine import DerivedIndex
 
 SEARCH = "/api/2.0/mlflow/runs/search"
 

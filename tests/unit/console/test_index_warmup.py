@@ -9,13 +9,13 @@ import pytest
 
 from replica.client import connect_async
 from replica.client.errors import Unavailable
-from replica.console import Settings, create_app
-from replica.console.mlflow import index_warmup
-from replica.metadata import AsyncMetadata
-from replica.metadata.index import engine
-from replica.metadata.index.throttle import Throttle
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
+from synod.console import Settings, create_app
+from synod.console.mlflow import index_warmup
+from synod.metadata import AsyncMetadata
+from synod.metadata.index import engine
+from synod.metadata.index.throttle import Throttle
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
 from tests.unit.console.test_index import SEARCH
 from tests.unit.metadata.index.test_engine import until
 

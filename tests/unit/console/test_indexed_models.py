@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from replica.client.ranges import FEW_KEYS
-from replica.metadata.mlflow.entities import Metric, Pair
-from replica.metadata.mlflow.models.entities import DatasetFilter, ModelOrder
-from replica.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.mlflow.models.entities import DatasetFilter, ModelOrder
+from synod.metadata.model import MODEL_STAGE_TAG
 from tests.support.mlflow_routes import API
 from tests.unit.console.test_mlflow_rounds import site
 
@@ -76,7 +76,7 @@ async def test_a_native_model_is_found_by_what_it_gains_later(site):
 @pytest.mark.parametrize("delete", [False, True])
 async def test_a_rename_counts_before_it_has_reached_all_versions(site, monkeypatch, delete):
     registry, renamer = site.mlflow.registry, site.md.backend.renamer
-    monkeypatch.setattr("replica.metadata.assets.renaming.VERSIONS_PER_STEP", 1)
+    monkeypatch.setattr("synod.metadata.assets.renaming.VERSIONS_PER_STEP", 1)
     await registry.models.create("old")
     for _ in range(2):
         await registry.versions.create("old", "s3://bucket/model")
@@ -109,7 +109,7 @@ async def test_ten_times_the_models_and_versions_cost_a_search_no_more(site, mon
         await registry.versions.create("m000", "s3://bucket/model", run_id=f"run{number}")
         await log_model(site, f"logged{number}", number)
 
-    monkeypatch.setattr("replica.console.pages.models.PER_PAGE", 2)
+    monkeypatch.setattr("synod.console.pages.models.PER_PAGE", 2)
     best = {"experiment_ids": ["0"], "max_results": 1, "order_by": [{"field_name": "metrics.accuracy"}]}
     calls = [
         ("POST", API + "logged-models/search", {"json": best}),

@@ -10,14 +10,14 @@ from collections import Counter
 
 import pytest
 
-from replica.metadata.mlflow.filters import parse_filter
-from replica.metadata.mlflow.traces import span_index, trigrams
-from replica.metadata.mlflow.traces.conventions import span_field
-from replica.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TraceFilter, span_content, span_value
-from replica.metadata.query.like import compile_like, literal_parts
-from replica.metadata.traces.model import Trace, TraceInfo
-from replica.metadata.traces.records import TraceTable
-from replica.metadata.traces.store import open_traces
+from synod.metadata.mlflow.filters import parse_filter
+from synod.metadata.mlflow.traces import span_index, trigrams
+from synod.metadata.mlflow.traces.conventions import span_field
+from synod.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TraceFilter, span_content, span_value
+from synod.metadata.query.like import compile_like, literal_parts
+from synod.metadata.traces.model import Trace, TraceInfo
+from synod.metadata.traces.records import TraceTable
+from synod.metadata.traces.store import open_traces
 from tests.support.index_faults import stalled
 from tests.support.mlflow_routes import FILES
 from tests.support.traces import V3, count_file_reads, feedback, read_traces, span, trace_id
@@ -187,7 +187,7 @@ async def test_ten_times_the_traces_cost_a_search_no_more(site, monkeypatch, few
 
     costs, reads, tested, failing = [], count_file_reads(monkeypatch), [], span_index._failing
     monkeypatch.setattr(span_index, "_failing", lambda rows, checks: tested.extend(rows) or failing(rows, checks))
-    monkeypatch.setattr("replica.metadata.mlflow.traces.search.FILTERED_PAGE_MIN", 1)
+    monkeypatch.setattr("synod.metadata.mlflow.traces.search.FILTERED_PAGE_MIN", 1)
     search = site.near.search
     site.near.search = lambda source: search(source, max_results=3)
     for numbers in (range(1, few), range(few, 10 * few)):

@@ -5,8 +5,8 @@ from itertools import pairwise
 
 import pytest
 
-from replica.console.plots.lineage_layout import HEIGHT, WIDTH, arrange
-from replica.metadata import Artifact, Edge, Lineage
+from synod.console.plots.lineage_layout import HEIGHT, WIDTH, arrange
+from synod.metadata import Artifact, Edge, Lineage
 
 
 def lineage(count, pairs):

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from replica.console.stores import live_updates
+from synod.console.stores import live_updates
 
 
 async def next_event(stream):

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from replica.console.plots import history_curves
-from replica.metadata.attempts.forks import link_to_source
-from replica.metadata.lifecycle.records import Fork
-from replica.metadata.metrics import columns, envelopes
+from synod.console.plots import history_curves
+from synod.metadata.attempts.forks import link_to_source
+from synod.metadata.lifecycle.records import Fork
+from synod.metadata.metrics import columns, envelopes
 
 
 @pytest.fixture(autouse=True)

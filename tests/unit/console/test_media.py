@@ -8,8 +8,8 @@ import plotly.graph_objects as go
 import pytest
 
 import synod
-from replica.console.artifacts.figures import parse_figure
-from replica.console.plots.x_metric import values_at
+from synod.console.artifacts.figures import parse_figure
+from synod.console.plots.x_metric import values_at
 
 pytestmark = pytest.mark.heavy
 

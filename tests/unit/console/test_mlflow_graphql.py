@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from replica.client import connect_async
-from replica.console.mlflow.graphql import execution
+from synod.console.mlflow.graphql import execution
 from tests.support.mlflow_routes import Scenario, api_client
 
 RUNS = """query Runs($ids: [String]) @component(name: "x") {

@@ -7,8 +7,8 @@ import random
 import msgspec
 import pytest
 
-from replica.console.mlflow import api, codec
-from replica.metadata.mlflow.errors import MlflowError
+from synod.console.mlflow import api, codec
+from synod.metadata.mlflow.errors import MlflowError
 
 pytestmark = pytest.mark.heavy
 

@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from replica.datasets.content.storage.sources import local_path
-from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.transfer import export, import_records
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.transfer import export, import_records
 
 pytestmark = pytest.mark.heavy
 

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.assets.stages import STAGES
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.model import MODEL_STAGE_TAG
-from replica.metadata.transfer.mlflow.job import ImportJob
-from replica.metadata.uploads.files import record_upload
+from synod.metadata import AsyncMetadata
+from synod.metadata.assets.stages import STAGES
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.transfer.mlflow.job import ImportJob
+from synod.metadata.uploads.files import record_upload
 from tests.support.mlflow_routes import (
     OLD_TAGS,
     PARAM,

@@ -14,17 +14,17 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from replica.client import connect_async
-from replica.console.mlflow.traces import otlp, otlp_codec
-from replica.metadata import AsyncMetadata
-from replica.metadata.backup.api import backup, restore
-from replica.metadata.check import check
-from replica.metadata.errors import Referenced
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.traces import conventions
-from replica.metadata.model import now_ms
-from replica.metadata.traces.model import Span, TraceInfo, TraceRecord
-from replica.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
-from replica.metadata.traces.store import BATCHES_MAX, open_traces
+from synod.console.mlflow.traces import otlp, otlp_codec
+from synod.metadata import AsyncMetadata
+from synod.metadata.backup.api import backup, restore
+from synod.metadata.check import check
+from synod.metadata.errors import Referenced
+from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.traces import conventions
+from synod.metadata.model import now_ms
+from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
+from synod.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
+from synod.metadata.traces.store import BATCHES_MAX, open_traces
 from tests.support.mlflow_routes import FILES, api_client
 from tests.support.rounds import Meter
 from tests.support.traces import (
@@ -390,7 +390,7 @@ async def test_gc_removes_old_links_to_traces_that_never_arrived(site, monkeypat
     run = (await site.http.post(V2 + "runs/create", json={"experiment_id": site.experiment})).json()["run"]["info"]
     await site.http.post(V2 + "traces/link-to-run", json={"trace_ids": [ONE, TWO], "run_id": run["run_id"]})
     await site.md.gc(grace_s=0)
-    monkeypatch.setattr("replica.metadata.space.traces.now_ms", lambda: now_ms() + 2 * 86_400_000)
+    monkeypatch.setattr("synod.metadata.space.traces.now_ms", lambda: now_ms() + 2 * 86_400_000)
     await site.md.gc(dry_run=True)
     await site.other.start(ONE)
     await site.md.gc()

@@ -6,7 +6,7 @@ from urllib.parse import urljoin
 
 import pytest
 
-from replica.metadata.model import now_ms
+from synod.metadata.model import now_ms
 from tests.unit.console.test_pages import names_in
 from tests.unit.console.test_run_table import change
 from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond

@@ -4,7 +4,7 @@ import pytest
 from plotly.graph_objects import Figure
 
 import synod
-from replica.console.app import ROUTES
+from synod.console.app import ROUTES
 from tests import counts
 from tests.support.rounds import Meter
 

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from replica.client.errors import InvalidArgument
-from replica.console import Settings, create_app
+from synod.console import Settings, create_app
 from tests.unit.console.test_actions import form_key, model
 from tests.unit.console.test_pages import experiment
 

@@ -8,8 +8,8 @@ import httpx
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from replica.console import Settings, create_app
-from replica.metadata.check import check
+from synod.console import Settings, create_app
+from synod.metadata.check import check
 from tests.support.restores import restorable_store
 
 pytestmark = pytest.mark.heavy

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.backup.api import backup, restore
-from replica.metadata.check import check
-from replica.metadata.lifecycle.records import KEY_TAG
-from replica.metadata.uploads import manifests
+from synod.metadata import AsyncMetadata
+from synod.metadata.backup.api import backup, restore
+from synod.metadata.check import check
+from synod.metadata.lifecycle.records import KEY_TAG
+from synod.metadata.uploads import manifests
 from tests.support.file_site import FileSite
 from tests.support.mlflow_routes import api_client
 from tests.support.space import contents

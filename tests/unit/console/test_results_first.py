@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from replica.console.pages import models, run_list
-from replica.metadata.metrics.ranking import best_direction, rank_metrics
+from synod.console.pages import models, run_list
+from synod.metadata.metrics.ranking import best_direction, rank_metrics
 from tests.support.space import log_model
 from tests.unit.console.test_deletion import api, root  # noqa: F401 - a fixture
 

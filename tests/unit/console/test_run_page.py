@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from replica.console.pages import files
-from replica.metadata.errors import StaleRevision
-from replica.metadata.metrics.summaries import SummaryStore
-from replica.metadata.mlflow.store import MlflowStore
+from synod.console.pages import files
+from synod.metadata.errors import StaleRevision
+from synod.metadata.metrics.summaries import SummaryStore
+from synod.metadata.mlflow.store import MlflowStore
 
 pytestmark = pytest.mark.heavy
 

@@ -9,10 +9,10 @@ import re
 import pytest
 
 from replica.client.errors import Unavailable
-from replica.console.editing import run_actions
-from replica.console.pages import export, tables
-from replica.console.tables.groups import MeanCurve, group_runs
-from replica.metadata.mlflow.store import MlflowStore
+from synod.console.editing import run_actions
+from synod.console.pages import export, tables
+from synod.console.tables.groups import MeanCurve, group_runs
+from synod.metadata.mlflow.store import MlflowStore
 from tests.unit.console.test_actions import form_key
 from tests.unit.console.test_pages import names_in
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 from starlette.requests import ClientDisconnect
 
-from replica.console.artifacts.responses import file_response
-from replica.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.responses import file_response
+from synod.console.artifacts.root import ArtifactRoot
 
 
 @pytest.fixture

@@ -8,12 +8,12 @@ from itertools import product
 
 import pytest
 
-from replica.console.editing import saved_views
-from replica.console.pages import grouping, objects
-from replica.console.plots.axes import to_axis
-from replica.console.tables.columns import Column
-from replica.console.tables.hyperparameters import is_hyperparameter
-from replica.metadata.check import check
+from synod.console.editing import saved_views
+from synod.console.pages import grouping, objects
+from synod.console.plots.axes import to_axis
+from synod.console.tables.columns import Column
+from synod.console.tables.hyperparameters import is_hyperparameter
+from synod.metadata.check import check
 from tests.unit.console.test_pages import names_in
 from tests.unit.console.test_run_table import change
 

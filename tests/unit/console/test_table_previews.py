@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from replica.console.artifacts.tables import parse_table
+from synod.console.artifacts.tables import parse_table
 
 LOGGED = json.dumps({"columns": ["a", "b"], "data": [["<b>", {"type": "image", "filepath": "\ud800"}]] * 501})
 

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from replica.console.pages import export
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Pair
+from synod.console.pages import export
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Pair
 from tests.unit.console.test_pages import names_in
 from tests.unit.console.test_run_table import parse_csv
 

@@ -3,7 +3,7 @@
 import pickle
 from contextlib import suppress
 
-from replica.datasets.lru_directory import LruDirectory
+from synod.datasets.lru_directory import LruDirectory
 
 
 def used_bytes(directory: LruDirectory) -> int:

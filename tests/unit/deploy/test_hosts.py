@@ -18,7 +18,7 @@ from deploy.drivers import EngineUnreachable, engine
 from deploy.drivers import hosts as hosts_driver
 from deploy.drivers.hosts import HostsDriver
 from deploy.emulation.topology import load_topology
-from replica.cli import main
+from synod.cli import main
 
 
 def write_hosts(directory: Path, *changes: dict) -> Path:

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from packaging.requirements import Requirement
 
 from deploy.containers import image
-from replica.cli import main
+from synod.cli import main
 from tests.support.containers import PROJECT
 
 

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from cryptography import x509
 
 from deploy.security.certificates import CertificateAuthority
-from replica.cli import main
+from synod.cli import main
 from tests.support.certificates import redate
 
 CHECK = (

@@ -30,7 +30,7 @@ HANDLERS = {
     "replica/client/store.py": (),
     "replica/client/text_operations.py": (),
     "replica/client/transaction.py": (kv.Range,),
-    "replica/cli/txn.py": (),
+    "synod/cli/txn.py": (),
     "replica/client/__init__.py": (),
     "synod/__init__.py": (),
     # Histories and their checker, which has classes of the same names

@@ -5,8 +5,8 @@ import itertools
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.check import check
+from synod.metadata import Metadata
+from synod.metadata.check import check
 from tests.support.shortcuts import shortcuts, use_uvloop_in_sync_clients
 
 __all__ = ["shortcuts"]

@@ -13,8 +13,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from replica.client import SynodError
-from replica.datasets.content.errors import ContentError
-from replica.metadata import (
+from synod.datasets.content.errors import ContentError
+from synod.metadata import (
     AlreadyExists,
     AsyncMetadata,
     InvalidValue,
@@ -24,7 +24,7 @@ from replica.metadata import (
     UnknownProperty,
     UnknownType,
 )
-from replica.metadata.errors import UnitTooLarge, WrongState
+from synod.metadata.errors import UnitTooLarge, WrongState
 from tests.support.sweeps import sweep
 
 # The tests check that an error inside a run's block does not end the run.
@@ -352,7 +352,7 @@ def test_any_argument_is_applied_or_rejected_without_affecting_other_objects(pla
 
 
 def test_the_store_is_consistent_after_arbitrary_arguments(playground):
-    from replica.metadata.check import check
+    from synod.metadata.check import check
 
     report = playground.store.call(lambda inner: check(inner, prefix="odd/"))
     assert not report.count, report.faults

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from replica.metadata import AliasMoved, InvalidValue, NotFound, Referenced, WrongState
+from synod.metadata import AliasMoved, InvalidValue, NotFound, Referenced, WrongState
 
 
 def test_versions_are_numbered_as_they_are_bumped(md):

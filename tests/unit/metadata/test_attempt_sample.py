@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import synod
-from replica.metadata.check import check
+from synod.metadata.check import check
 from tests.formats import attempts
 from tests.formats.releases.__main__ import run_command
 

@@ -8,10 +8,10 @@ import pytest
 
 from replica.client import MaybeCommitted, Unavailable, connect_async
 from replica.kv.operations import Transaction
-from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, SyncLoad, UnknownProperty, WrongState
-from replica.metadata.bulk_load import IN_FLIGHT
-from replica.metadata.check import check
-from replica.metadata.storage.transaction import OPERATIONS_MAX
+from synod.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, SyncLoad, UnknownProperty, WrongState
+from synod.metadata.bulk_load import IN_FLIGHT
+from synod.metadata.check import check
+from synod.metadata.storage.transaction import OPERATIONS_MAX
 from tests.unit.metadata.flaky import Flaky
 
 
@@ -184,7 +184,7 @@ async def test_an_index_added_during_a_load_is_complete(monkeypatch):
 @pytest.mark.heavy
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_crash_at_any_step_of_a_load_leaves_nothing_half_done(before, monkeypatch):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step, ends = 0, set()
     async with connect_async("memory:") as store:
         while True:

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-import replica.metadata.query.creation_order
-import replica.metadata.query.range_cache
-from replica.metadata.errors import StaleRevision
-from replica.metadata.query.creation_order import CreationOrder
+import synod.metadata.query.creation_order
+import synod.metadata.query.range_cache
+from synod.metadata.errors import StaleRevision
+from synod.metadata.query.creation_order import CreationOrder
 from tests.support.sweeps import sweep
 
 
@@ -52,8 +52,8 @@ class FakeType:
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(sweep(30)))
 async def test_the_first_objects_match_those_of_a_full_scan(seed, monkeypatch):
-    monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
-    monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_MAX", 4)
+    monkeypatch.setattr(synod.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
+    monkeypatch.setattr(synod.metadata.query.range_cache, "REVISIONS_MAX", 4)
     draw = random.Random(seed)
     source, known = FakeType(draw), CreationOrder()
     answered = 0
@@ -96,7 +96,7 @@ async def test_cached_objects_are_not_read_again():
 
 
 async def test_a_very_large_type_is_not_cached(monkeypatch):
-    monkeypatch.setattr(replica.metadata.query.creation_order, "OBJECTS_MAX", 10)
+    monkeypatch.setattr(synod.metadata.query.creation_order, "OBJECTS_MAX", 10)
     source, known = FakeType(random.Random(1)), CreationOrder()
     for _ in range(100):
         source.step()

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from replica.metadata import bulk_load, store
-from replica.metadata.delegation import delegate
+from synod.metadata import bulk_load, store
+from synod.metadata.delegation import delegate
 
 RESOLVED_BY_THE_METHOD = {"AliasStore.alias": {"ref", "if_current"}, "PromotionStore.rollback": {"if_current"}}
 

@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 from replica.client.errors import SynodError
-from replica.metadata import errors
+from synod.metadata import errors
 
 KINDS = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, SynodError)]
 

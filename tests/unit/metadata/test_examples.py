@@ -2,13 +2,13 @@
 
 import pytest
 
-from replica.metadata.check import check
-from replica.metadata.rendering.graphs import tree
+from synod.metadata.check import check
+from synod.metadata.rendering.graphs import tree
 
 
 def test_digits_go_from_bytes_to_production_and_can_be_traced_back(md):
     pytest.importorskip("sklearn")
-    from replica.metadata.examples import digits
+    from synod.metadata.examples import digits
 
     found = digits.project(md)
     best = found.nodes[found.root]

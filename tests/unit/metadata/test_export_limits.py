@@ -3,8 +3,8 @@
 import pytest
 from click.testing import CliRunner
 
-from replica.cli.md.group import md
-from replica.metadata.to_mlflow.limits import fit_keys
+from synod.cli.md.group import md
+from synod.metadata.to_mlflow.limits import fit_keys
 
 
 def test_names_that_mlflow_refuses_get_distinct_keys_and_are_listed():

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 import synod
-from replica.metadata.to_mlflow.source import SourceStore
+from synod.metadata.to_mlflow.source import SourceStore
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def test_a_logged_model_of_a_deleted_experiment_is_copied_only_for_a_version(md)
 
 @pytest.mark.heavy
 def test_the_properties_of_an_experiment_become_tags(md, monkeypatch):
-    experiments = pytest.importorskip("replica.metadata.to_mlflow.experiments")
+    experiments = pytest.importorskip("synod.metadata.to_mlflow.experiments")
     monkeypatch.setattr(experiments, "all_pages", lambda *_: ())
     source, target = SourceStore(md, None, None), MagicMock()
     (experiment,) = source.inventory().experiments
@@ -50,7 +50,7 @@ def test_the_properties_of_an_experiment_become_tags(md, monkeypatch):
 
 @pytest.mark.heavy
 def test_the_earlier_points_of_a_version_are_listed(md, monkeypatch):
-    registry = pytest.importorskip("replica.metadata.to_mlflow.registry")
+    registry = pytest.importorskip("synod.metadata.to_mlflow.registry")
     monkeypatch.setattr(registry, "all_pages", lambda _: ())
     md.log_metrics(md.model_versions("net")[0], {"drift": [(1, 0.1), (2, 0.2)], "acc": [(1, 0.5)]})
     source, target = SourceStore(md, None, None), MagicMock()

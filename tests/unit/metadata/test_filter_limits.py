@@ -5,9 +5,9 @@ import re
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, FilterError, InvalidValue
-from replica.metadata.mlflow import MlflowError, MlflowStore
-from replica.metadata.query.filters import DEPTH_MAX
+from synod.metadata import AsyncMetadata, FilterError, InvalidValue
+from synod.metadata.mlflow import MlflowError, MlflowStore
+from synod.metadata.query.filters import DEPTH_MAX
 
 
 @pytest.fixture

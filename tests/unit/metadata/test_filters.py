@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from replica.metadata import FilterError
-from replica.metadata.query.evaluator import compile_filter
-from replica.metadata.query.filters import parse
-from replica.metadata.query.plan import parse_order
+from synod.metadata import FilterError
+from synod.metadata.query.evaluator import compile_filter
+from synod.metadata.query.filters import parse
+from synod.metadata.query.plan import parse_order
 
 FACTS = {
     "name": "resnet_50",

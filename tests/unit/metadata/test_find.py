@@ -9,9 +9,9 @@ from collections import defaultdict
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, Metadata
-from replica.metadata.query import candidates, index_cache, indexes, pages, range_cache
-from replica.metadata.query.index_cache import IndexCache
+from synod.metadata import AsyncMetadata, Metadata
+from synod.metadata.query import candidates, index_cache, indexes, pages, range_cache
+from synod.metadata.query.index_cache import IndexCache
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.heavy

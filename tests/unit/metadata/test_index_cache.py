@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-import replica.metadata.query.index_cache
-import replica.metadata.query.range_cache
+import synod.metadata.query.index_cache
+import synod.metadata.query.range_cache
 from replica.client import KeyValue
 from replica.client.errors import Unavailable
-from replica.metadata.errors import StaleRevision
-from replica.metadata.query.index_cache import CachedIndex, IndexCache
+from synod.metadata.errors import StaleRevision
+from synod.metadata.query.index_cache import CachedIndex, IndexCache
 from tests.support.sweeps import sweep
 
 
@@ -56,8 +56,8 @@ class FakeIndex:
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(sweep(30)))
 async def test_a_cached_index_returns_every_object_in_a_range(seed, monkeypatch):
-    monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
-    monkeypatch.setattr(replica.metadata.query.index_cache, "CHANGES_MIN", 20)
+    monkeypatch.setattr(synod.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
+    monkeypatch.setattr(synod.metadata.query.index_cache, "CHANGES_MIN", 20)
     source, cache = FakeIndex(random.Random(seed)), IndexCache()
     source.step()
     known = 0
@@ -113,7 +113,7 @@ async def test_a_failed_load_is_retried_by_the_next_query():
 
 
 async def test_the_cache_evicts_indexes_beyond_its_limit(monkeypatch):
-    monkeypatch.setattr(replica.metadata.query.index_cache, "NUMBERS_MAX", 40)
+    monkeypatch.setattr(synod.metadata.query.index_cache, "NUMBERS_MAX", 40)
     source, cache = FakeIndex(random.Random(1)), IndexCache()
     while len(source.at(source.now)) < 15:
         source.step()
@@ -124,7 +124,7 @@ async def test_the_cache_evicts_indexes_beyond_its_limit(monkeypatch):
     assert await source.cached(cache, "c") is not None
     assert await source.cached(cache, "a") is None  # least recently used
     await cache.wait_loaded()
-    monkeypatch.setattr(replica.metadata.query.index_cache, "NUMBERS_MAX", 5)
+    monkeypatch.setattr(synod.metadata.query.index_cache, "NUMBERS_MAX", 5)
     source.entries_read = 0
     for _ in range(3):
         assert await source.cached(cache, "large") is None

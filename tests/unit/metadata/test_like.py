@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from replica.metadata.query.like import compile_like, literal_prefix
+from synod.metadata.query.like import compile_like, literal_prefix
 
 
 @pytest.mark.parametrize("ignore_case", [False, True])

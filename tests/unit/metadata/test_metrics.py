@@ -11,10 +11,10 @@ import pytest
 
 from replica.client import connect
 from replica.client.errors import MaybeCommitted
-from replica.metadata import AsyncMetadata, FilterError, InvalidValue, Metadata, MetricSummary, NotFound, StaleRevision
-from replica.metadata.check import check
-from replica.metadata.query import pages
-from replica.metadata.storage.keys import LAYOUT
+from synod.metadata import AsyncMetadata, FilterError, InvalidValue, Metadata, MetricSummary, NotFound, StaleRevision
+from synod.metadata.check import check
+from synod.metadata.query import pages
+from synod.metadata.storage.keys import LAYOUT
 from tests.formats.metadata import __file__ as formats
 from tests.formats.metadata.__main__ import RUNS
 

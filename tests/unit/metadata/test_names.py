@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from replica.metadata import FilterError, NotFound
-from replica.metadata.model import SERIAL_BITS
+from synod.metadata import FilterError, NotFound
+from synod.metadata.model import SERIAL_BITS
 
 
 @pytest.fixture

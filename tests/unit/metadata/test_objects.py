@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from replica.client import ConditionFailed, connect_async
-from replica.metadata import (
+from synod.metadata import (
     AlreadyExists,
     AsyncMetadata,
     CyclicParent,
@@ -22,7 +22,7 @@ from replica.metadata import (
     WrongLayout,
     WrongValue,
 )
-from replica.metadata.check import check
+from synod.metadata.check import check
 
 
 def test_a_type_grows_by_additions(md):

@@ -10,8 +10,8 @@ import fsspec
 import pytest
 
 import synod
-from replica.metadata.lifecycle.trash import cause_of
-from replica.metadata.storage.codec import decode_object, encode
+from synod.metadata.lifecycle.trash import cause_of
+from synod.metadata.storage.codec import decode_object, encode
 from tests.formats.origins.__main__ import ARCHIVE, ARTIFACTS
 from tests.formats.outputs.__main__ import ARCHIVE as OUTPUTS
 from tests.formats.releases.__main__ import run_command

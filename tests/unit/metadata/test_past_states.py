@@ -6,7 +6,7 @@ import random
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata, StaleRevision
+from synod.metadata import Metadata, StaleRevision
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ def test_a_history_that_is_too_long_for_one_range_deletion_is_deleted(store, mon
     for rows in range(9):
         md.update(artifact, properties={"rows": rows})
     monkeypatch.setattr("replica.kv.evaluation.DELETE_RANGE_KEYS_MAX", 4)
-    monkeypatch.setattr("replica.metadata.storage.past_states.DELETED_STATES_MAX", 4)
+    monkeypatch.setattr("synod.metadata.storage.past_states.DELETED_STATES_MAX", 4)
     md.delete(artifact)
     assert not list(store.range("md/H/"))
 

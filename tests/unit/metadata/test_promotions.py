@@ -8,13 +8,13 @@ import pytest
 
 from replica.client import connect_async
 from replica.client.errors import Closed, Unavailable
-from replica.metadata import AliasMoved, AsyncMetadata, InvalidValue, NotFound, WrongState
-from replica.metadata.assets import promotion_log
-from replica.metadata.assets.stages import ACTIVE_STAGES, STAGES
-from replica.metadata.check import check
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import MODEL_STAGE_TAG
-from replica.metadata.transfer import export, import_records
+from synod.metadata import AliasMoved, AsyncMetadata, InvalidValue, NotFound, WrongState
+from synod.metadata.assets import promotion_log
+from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
+from synod.metadata.check import check
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.transfer import export, import_records
 
 ALIAS = "net@production"
 

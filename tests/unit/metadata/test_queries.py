@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from replica.metadata import FilterError, InvalidValue, Metadata, UnknownProperty, UnknownType
-from replica.metadata.objects import reader
-from replica.metadata.query import candidates, pages
+from synod.metadata import FilterError, InvalidValue, Metadata, UnknownProperty, UnknownType
+from synod.metadata.objects import reader
+from synod.metadata.query import candidates, pages
 
 
 @pytest.mark.heavy

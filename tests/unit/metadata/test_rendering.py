@@ -8,9 +8,9 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.client import connect
-from replica.metadata import Metadata, check
+from synod.cli import main
+from synod.metadata import Metadata, check
 
 NAMES = ["esc\x1b[31mred", "new\nline", "bidi\u202eabc", "tab\there", "[red]x[/red]", "[/x]", "\x9b2J", "Zürich 🚀"]
 
@@ -75,7 +75,7 @@ def test_checker_faults_are_escaped(monkeypatch, capsys):
 @pytest.mark.heavy
 def test_characters_outside_the_output_encoding_are_escaped():
     done = subprocess.run(
-        [sys.executable, "-m", "replica.cli", "md", "show", "Zürich 🚀", "--endpoints", "memory:"],
+        [sys.executable, "-m", "synod.cli", "md", "show", "Zürich 🚀", "--endpoints", "memory:"],
         capture_output=True,
         env={"PYTHONIOENCODING": "latin-1", "PYTHONUTF8": "1"},
         check=False,

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from replica.metadata import MissingLibrary
+from synod.metadata import MissingLibrary
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import pytest
 
 from replica.client.errors import SynodError
-from replica.metadata import Metadata, NotFound, Referenced, RunLost, WrongState
-from replica.metadata.tracking.capture import system_metrics
+from synod.metadata import Metadata, NotFound, Referenced, RunLost, WrongState
+from synod.metadata.tracking.capture import system_metrics
 
 
 def curve(md, run, name="loss"):

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from replica.client import MaybeCommitted, Unavailable, connect_async
-from replica.metadata import AlreadyExists, AsyncMetadata, Context, Run, RunLost, UnknownType
-from replica.metadata.check import check
+from synod.metadata import AlreadyExists, AsyncMetadata, Context, Run, RunLost, UnknownType
+from synod.metadata.check import check
 from tests.unit.metadata.flaky import Flaky
 
 # The expected errors are raised at the end of a run's block.
@@ -137,11 +137,11 @@ async def publish(md: AsyncMetadata) -> None:
 @pytest.mark.heavy
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkeypatch):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step, whole, timeout_s = 0, [], 0.05
     async with connect_async("memory:") as store:
         while True:
-            monkeypatch.setattr("replica.metadata.tracking.run.EXIT_TIMEOUT_S", timeout_s)
+            monkeypatch.setattr("synod.metadata.tracking.run.EXIT_TIMEOUT_S", timeout_s)
             step += 1
             prefix = f"p{len(whole)}/"
             md = AsyncMetadata(store, prefix=prefix)
@@ -182,7 +182,7 @@ async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkey
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_an_interrupted_publish_commits_at_most_once(before, monkeypatch):
     """Here the store recovers at once: whatever step fails, the call succeeds or has changed nothing."""
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step = 0
     async with connect_async("memory:") as store:
         while True:

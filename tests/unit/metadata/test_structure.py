@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-import replica.metadata
-from replica.metadata import AsyncMetadata, Load, Metadata, _compat, transfer
-from replica.metadata.model import Object
+import synod.metadata
+from synod.metadata import AsyncMetadata, Load, Metadata, _compat, transfer
+from synod.metadata.model import Object
 
 PICKLED_NAMES = {
     "answers": "Curve Curves History Lineage Page Summaries",
@@ -62,14 +62,14 @@ def test_delegated_coroutines_are_coroutine_functions():
 
 
 def test_only_errors_and_the_stored_objects_inherit_from_project_classes():
-    for found in pkgutil.walk_packages(replica.metadata.__path__, "replica.metadata."):
+    for found in pkgutil.walk_packages(synod.metadata.__path__, "synod.metadata."):
         if ".examples." not in found.name:
             for _, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
                 if cls.__module__ == found.name and not issubclass(cls, Exception | Object):
                     assert not [base for base in cls.__mro__[1:] if base.__module__.startswith("replica.")], cls
 
 
-PACKAGE = Path(replica.metadata.__file__).parent
+PACKAGE = Path(synod.metadata.__file__).parent
 SOURCES = [
     path
     for directory in (PACKAGE, PACKAGE.parent / "console", PACKAGE.parent / "cli" / "md")
@@ -167,4 +167,4 @@ def test_the_modules_of_scores_keep_their_paths_of_release_8():
     }.items():
         for name in names:
             old = importlib.import_module(f"replica.metadata.{package}.{name}")
-            assert old is importlib.import_module(f"replica.metadata.scores.{name}")
+            assert old is importlib.import_module(f"synod.metadata.scores.{name}")

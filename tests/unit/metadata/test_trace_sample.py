@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.traces.check import record_faults
-from replica.metadata.traces.model import Assessment, Span, SpanEvent, SpanLink, SpanStatus, Trace, TraceInfo
-from replica.metadata.traces.records import PendingLinks, decode_links
-from replica.metadata.traces.store import open_traces
+from synod.metadata import AsyncMetadata
+from synod.metadata.traces.check import record_faults
+from synod.metadata.traces.model import Assessment, Span, SpanEvent, SpanLink, SpanStatus, Trace, TraceInfo
+from synod.metadata.traces.records import PendingLinks, decode_links
+from synod.metadata.traces.store import open_traces
 from tests.support.traces import read_traces
 
 SAMPLE = Path(__file__).parents[2] / "formats/metadata/traces-3.json"

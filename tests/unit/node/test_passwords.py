@@ -9,12 +9,12 @@ import pytest
 
 from replica.access.passwords import hash_password, parse_password_token, password_token, verify_password
 from replica.client import Unauthenticated
-from replica.console.auth import password_attempts
 from replica.kv import operations as kv
 from replica.node.clients import password_checks
 from replica.node.clients.access import TooManyAttempts
 from replica.node.clients.audit import DENIALS_PER_S_MAX, AuditLog
 from replica.node.clients.password_checks import FAILURE_INTERVAL_S, FAILURES_MAX, QUEUED_PER_HOST_MAX, PasswordChecker
+from synod.console.auth import password_attempts
 
 
 @pytest.fixture

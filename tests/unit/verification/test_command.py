@@ -5,9 +5,9 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.consensus.registry import BUILT_IN
 from replica.verification import Header, Recorder
+from synod.cli import main
 
 
 @pytest.fixture

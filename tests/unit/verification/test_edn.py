@@ -9,12 +9,12 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replica.cli.check import check_history
 from replica.consensus.multipaxos import PROTOCOL
 from replica.simulation import run
 from replica.verification import Header, Recorder, Verdict, check, write_history
 from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines
 from replica.verification.projection import project
+from synod.cli.check import check_history
 
 
 def parsed(lines):

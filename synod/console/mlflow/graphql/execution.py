@@ -17,11 +17,11 @@ import msgspec
 from graphql import GraphQLError, GraphQLResolveInfo
 from graphql.pyutils import camel_to_snake
 
-from replica.console.mlflow import codec
-from replica.console.mlflow.endpoint import Endpoint
-from replica.console.mlflow.graphql.limits import parse_query
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.store import MlflowStore
+from synod.console.mlflow import codec
+from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.graphql.limits import parse_query
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.store import MlflowStore
 
 RUNS_MAX: Final = 1000
 VALUES_MAX: Final = 500_000

@@ -11,14 +11,14 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.identifiers import PROXY
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.traces.assessments import derive_id
-from replica.metadata.mlflow.validation import require, validate_length
-from replica.metadata.model import now_ms
-from replica.metadata.storage.trace_keys import TIME_MS_MAX
-from replica.metadata.traces.files import TraceFiles
-from replica.metadata.traces.model import (
+from synod.metadata.identifiers import PROXY
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.traces.assessments import derive_id
+from synod.metadata.mlflow.validation import require, validate_length
+from synod.metadata.model import now_ms
+from synod.metadata.storage.trace_keys import TIME_MS_MAX
+from synod.metadata.traces.files import TraceFiles
+from synod.metadata.traces.model import (
     DEPTH_MAX,
     FINALIZED,
     LOCATION_TAG,

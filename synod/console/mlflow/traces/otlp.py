@@ -9,9 +9,9 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.datasets.content.errors import ContentError
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.store import MlflowStore
+from synod.datasets.content.errors import ContentError
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.store import MlflowStore
 
 BODY_BYTES_MAX: Final = 32 << 20
 """Before and after decompression."""
@@ -28,7 +28,7 @@ _PROTOBUF: Final = "application/x-protobuf"
 async def export_spans(store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
     """Store the spans of a request. If only some of its traces are rejected, the response is a partial success."""
     try:
-        from replica.console.mlflow.traces import otlp_codec
+        from synod.console.mlflow.traces import otlp_codec
     except ImportError:  # on this code, MLflow's client uploads its spans as a file
         raise MlflowError("NOT_IMPLEMENTED", "OTLP needs Synod's extra 'traces' on the server.") from None
     headers = request.headers

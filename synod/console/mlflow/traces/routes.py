@@ -9,23 +9,23 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from starlette.responses import Response
 
-from replica.console.artifacts.responses import DOWNLOAD, HEADERS, file_response
-from replica.console.artifacts.root import ArtifactRoot, check_path
-from replica.console.mlflow.endpoint import Endpoint
-from replica.console.mlflow.traces import messages
-from replica.console.mlflow.traces.messages import format_assessment, format_info, format_info_v2, format_span
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.mlflow.traces import assessments
-from replica.metadata.mlflow.traces.conventions import expected_spans
-from replica.metadata.mlflow.traces.logger import missing_trace, storable_tags
-from replica.metadata.mlflow.traces.metrics import MetricQuery, correlate, query_metrics
-from replica.metadata.space.reports import Deletion
-from replica.metadata.space.traces import TraceDeleter
-from replica.metadata.storage.trace_keys import TIME_MS_MAX
-from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
-from replica.metadata.traces.model import Span, TraceInfo, TraceRecord
+from synod.console.artifacts.responses import DOWNLOAD, HEADERS, file_response
+from synod.console.artifacts.root import ArtifactRoot, check_path
+from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.traces import messages
+from synod.console.mlflow.traces.messages import format_assessment, format_info, format_info_v2, format_span
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.errors import invalid, not_found
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.traces import assessments
+from synod.metadata.mlflow.traces.conventions import expected_spans
+from synod.metadata.mlflow.traces.logger import missing_trace, storable_tags
+from synod.metadata.mlflow.traces.metrics import MetricQuery, correlate, query_metrics
+from synod.metadata.space.reports import Deletion
+from synod.metadata.space.traces import TraceDeleter
+from synod.metadata.storage.trace_keys import TIME_MS_MAX
+from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
+from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
 
 IDS_MAX: Final = 10_000
 

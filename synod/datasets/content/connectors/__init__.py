@@ -4,9 +4,9 @@ Filters, partitions, joins and row access are format-independent. A new format n
 `registry.CONNECTORS` and its suffixes in `formats`. The names exported here are the API of an earlier release.
 """
 
-from replica.datasets.content.connectors._compat import ENDINGS, Connector, Opener, Reader, connector, format_of
-from replica.datasets.content.connectors.registry import CONNECTORS
-from replica.datasets.content.errors import MissingLibrary, NotATable
+from synod.datasets.content.connectors._compat import ENDINGS, Connector, Opener, Reader, connector, format_of
+from synod.datasets.content.connectors.registry import CONNECTORS
+from synod.datasets.content.errors import MissingLibrary, NotATable
 
 __all__ = [
     "CONNECTORS",

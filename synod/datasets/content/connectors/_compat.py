@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
-from replica.datasets.content.connectors.registry import Form, connector_class
-from replica.datasets.content.errors import warn_about
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.reading.file_reader import FileReader
-from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from synod.datasets.content.connectors.registry import Form, connector_class
+from synod.datasets.content.errors import warn_about
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 
 ENDINGS = SUFFIXES
 Reader = FileReader
@@ -40,8 +40,8 @@ class _Adapter:
         return self._class(_table_files(files), form).schema
 
     def batches(self, files: Sequence[Opener], form: Form, columns: list[str], condition: Any) -> Iterator[Any]:
-        from replica.datasets.content.connectors.schemas import conform
-        from replica.datasets.content.tables.filters import filter_batch, referenced_columns
+        from synod.datasets.content.connectors.schemas import conform
+        from synod.datasets.content.tables.filters import filter_batch, referenced_columns
 
         reader = self._class(_table_files(files), form)
         needed = set(columns).union(() if condition is None else referenced_columns(condition, reader.schema))

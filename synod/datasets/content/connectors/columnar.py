@@ -10,12 +10,12 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
-from replica.datasets.content.connectors.metering import decompressed_size, metered_batches, parquet_batches
-from replica.datasets.content.connectors.registry import FileWarn, Form
-from replica.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import MeteredStream, TableFile
+from synod.datasets.content.connectors.metering import decompressed_size, metered_batches, parquet_batches
+from synod.datasets.content.connectors.registry import FileWarn, Form
+from synod.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import MeteredStream, TableFile
 
 STREAMED_ROWS: Final = 1 << 17
 

@@ -12,17 +12,17 @@ import pyarrow as pa
 import pyarrow.csv as arrow_csv
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors.registry import FileWarn, Form
-from replica.datasets.content.connectors.schemas import make_batch
-from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
-from replica.datasets.content.connectors.type_inference import COMMA, TYPES, blank_out, convert_column, resolve_types
-from replica.datasets.content.delimited.detection import LINES, detect
-from replica.datasets.content.delimited.dialect import Dialect, read_chunks, read_rows
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import TableFile
-from replica.datasets.missing_values import MISSING
-from replica.datasets.simple_csv import parse_csv
 from replica.files.textfiles import decode_text
+from synod.datasets.content.connectors.registry import FileWarn, Form
+from synod.datasets.content.connectors.schemas import make_batch
+from synod.datasets.content.connectors.text_columns import TextColumns, text_batches
+from synod.datasets.content.connectors.type_inference import COMMA, TYPES, blank_out, convert_column, resolve_types
+from synod.datasets.content.delimited.detection import LINES, detect
+from synod.datasets.content.delimited.dialect import Dialect, read_chunks, read_rows
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import TableFile
+from synod.datasets.missing_values import MISSING
+from synod.datasets.simple_csv import parse_csv
 
 CHUNK_CHARACTERS: Final = 4 << 20
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import pyarrow as pa
 
-from replica.datasets.content.connectors.registry import FileWarn, Form
-from replica.datasets.content.connectors.schemas import make_batch
-from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
-from replica.datasets.content.connectors.type_inference import TYPES, blank_out, convert_column, resolve_types
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import TableFile
-from replica.datasets.content.tables.workbooks import Sheet
+from synod.datasets.content.connectors.registry import FileWarn, Form
+from synod.datasets.content.connectors.schemas import make_batch
+from synod.datasets.content.connectors.text_columns import TextColumns, text_batches
+from synod.datasets.content.connectors.type_inference import TYPES, blank_out, convert_column, resolve_types
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import TableFile
+from synod.datasets.content.tables.workbooks import Sheet
 
 
 class Excel:

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.type_inference import fit_doubles, is_exact
+from synod.datasets.content.connectors.type_inference import fit_doubles, is_exact
 
 EXACT_INTEGER_MAX: Final = 1 << 53
 """A double holds every integer up to this."""

@@ -13,18 +13,18 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json as arrow_json
 
-from replica.datasets.content.connectors.json_values import (
+from synod.datasets.content.connectors.json_values import (
     Shape,
     convert_value,
     is_lossless,
     parse_rows,
     with_times_as_text,
 )
-from replica.datasets.content.connectors.registry import FileWarn, Form
-from replica.datasets.content.connectors.schemas import decode_schema, encode_schema
-from replica.datasets.content.errors import ContentError, NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import TableFile, suffix_of
+from synod.datasets.content.connectors.registry import FileWarn, Form
+from synod.datasets.content.connectors.schemas import decode_schema, encode_schema
+from synod.datasets.content.errors import ContentError, NotATable
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import TableFile, suffix_of
 
 CHUNK_BYTES: Final = 4 << 20
 """Approximate size of the chunks that are parsed at once. A chunk ends at a line end."""

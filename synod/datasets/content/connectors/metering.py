@@ -13,9 +13,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from replica.datasets.content.connectors.arrow_messages import has_shared_buffers
-from replica.datasets.content.connectors.parquet_pages import page_sizes
-from replica.datasets.content.tables.formats import Meter
+from synod.datasets.content.connectors.arrow_messages import has_shared_buffers
+from synod.datasets.content.connectors.parquet_pages import page_sizes
+from synod.datasets.content.tables.formats import Meter
 
 BATCH_ROWS: Final = 8192
 

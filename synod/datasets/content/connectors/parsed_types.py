@@ -12,7 +12,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.missing_values import MISSING
+from synod.datasets.missing_values import MISSING
 
 NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
 

@@ -6,10 +6,10 @@ import importlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
-from replica.datasets.content.errors import MissingLibrary, NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import TableFile
 from replica.extras import install_command
+from synod.datasets.content.errors import MissingLibrary, NotATable
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import TableFile
 
 Form = dict[str, Any]
 """A connector's description of a table's files (schema, dialects), as JSON values. It is stored in the manifest."""

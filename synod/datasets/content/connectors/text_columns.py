@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from replica.datasets.content.connectors.type_inference import TypeInference
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.tables.formats import TableFile
+from synod.datasets.content.connectors.type_inference import TypeInference
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.formats import TableFile
 
 BATCH_CELLS: Final = 1 << 18
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions, is_parsed_type
+from synod.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions, is_parsed_type
 
 COMMA: Final = "comma"
 """The pseudo-type of numbers with a decimal comma."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content.tables.formats import TableFile
+from synod.datasets.content.tables.formats import TableFile
 
 CELL_CHARACTERS_MAX: Final = 1 << 26
 FENCE: Final = "```"

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.missing_values import MISSING
-from replica.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
 from replica.text.plurals import counted
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions, Warn
+from synod.datasets.missing_values import MISSING
+from synod.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
 
 Row = list[str]
 

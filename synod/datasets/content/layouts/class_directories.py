@@ -6,9 +6,9 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replica.datasets.content.layouts.splits import Splits, names_split
-from replica.datasets.content.options import Warn
-from replica.datasets.content.tables.formats import TableFile
+from synod.datasets.content.layouts.splits import Splits, names_split
+from synod.datasets.content.options import Warn
+from synod.datasets.content.tables.formats import TableFile
 
 LABEL_TYPES: Final = {"label": "int64", "label_name": "string"}
 """The Arrow types of the columns that a class adds."""

@@ -11,20 +11,21 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors.registry import connector_class
-from replica.datasets.content.errors import MissingLibrary, NotATable
-from replica.datasets.content.layouts.class_directories import find_classes, is_prose
-from replica.datasets.content.layouts.media_layouts import MediaFinder
-from replica.datasets.content.layouts.partitions import partition_types
-from replica.datasets.content.layouts.sample_discovery import SampleFinder, is_media, media_files, metadata_files
-from replica.datasets.content.layouts.splits import (
+from replica.text.plurals import counted
+from synod.datasets.content.connectors.registry import connector_class
+from synod.datasets.content.errors import MissingLibrary, NotATable
+from synod.datasets.content.layouts.class_directories import find_classes, is_prose
+from synod.datasets.content.layouts.media_layouts import MediaFinder
+from synod.datasets.content.layouts.partitions import partition_types
+from synod.datasets.content.layouts.sample_discovery import SampleFinder, is_media, media_files, metadata_files
+from synod.datasets.content.layouts.splits import (
     Splits,
     is_named_as_split,
     splits_above_classes,
     splits_by_card,
     splits_by_name,
 )
-from replica.datasets.content.manifest import (
+from synod.datasets.content.manifest import (
     LABELLED_LAYOUT,
     LAYOUT,
     MEDIA_LAYOUT,
@@ -34,10 +35,9 @@ from replica.datasets.content.manifest import (
     SampleLayout,
     TableLayout,
 )
-from replica.datasets.content.options import ReadOptions, is_parsed_type
-from replica.datasets.content.storage.listing import abbreviate
-from replica.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
-from replica.text.plurals import counted
+from synod.datasets.content.options import ReadOptions, is_parsed_type
+from synod.datasets.content.storage.listing import abbreviate
+from synod.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 
 WARNINGS_MAX: Final = 20
 CARD_BYTES_MAX: Final = 4 << 20
@@ -244,7 +244,7 @@ def _describe_table(
     manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings
 ) -> Manifest:
     connector = connector_class(selection.format)
-    from replica.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.table import Table
 
     index = {file.name: number for number, file in enumerate(manifest.files)}
     position = {name: number for number, name in enumerate(selection.names)}

@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content.layouts.class_directories import ClassLabels
-from replica.datasets.content.layouts.file_references import resolve_references
-from replica.datasets.content.manifest import File, Manifest, SampleLayout
-from replica.datasets.content.reading.fileset import FileSet
-from replica.datasets.content.reading.prefetcher import Prefetcher
-from replica.datasets.content.samples import FileSamples, Rows, Transform
 from replica.extras import extra
+from synod.datasets.content.layouts.class_directories import ClassLabels
+from synod.datasets.content.layouts.file_references import resolve_references
+from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.reading.prefetcher import Prefetcher
+from synod.datasets.content.samples import FileSamples, Rows, Transform
 
 
 class LabelledFiles(FileSamples):
@@ -99,7 +99,7 @@ def _materialize(fileset: FileSet, metadata: Manifest) -> Path:
     with extra("data"):
         import pyarrow as pa
 
-        from replica.datasets.content.tables.table import Table
+        from synod.datasets.content.tables.table import Table
 
     def write(file: Any) -> None:
         table = Table(replace(metadata, files=fileset.manifest.files), fileset.open)

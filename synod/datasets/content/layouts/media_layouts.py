@@ -8,15 +8,15 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors.registry import FileWarn
-from replica.datasets.content.errors import MissingLibrary, NotATable
-from replica.datasets.content.layouts.class_directories import find_classes
-from replica.datasets.content.layouts.companions import Pairing, pair_files
-from replica.datasets.content.layouts.sample_discovery import is_media
-from replica.datasets.content.layouts.split_lists import MediaIndex, find_lists
-from replica.datasets.content.layouts.splits import Splits, splits_above_classes
-from replica.datasets.content.manifest import File, Manifest, SampleLayout
-from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from synod.datasets.content.connectors.registry import FileWarn
+from synod.datasets.content.errors import MissingLibrary, NotATable
+from synod.datasets.content.layouts.class_directories import find_classes
+from synod.datasets.content.layouts.companions import Pairing, pair_files
+from synod.datasets.content.layouts.sample_discovery import is_media
+from synod.datasets.content.layouts.split_lists import MediaIndex, find_lists
+from synod.datasets.content.layouts.splits import Splits, splits_above_classes
+from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 
 LIST_ADVICE: Final = (
     "publish the files' relative paths with --kind split, and package that with the data set; or set format to read "
@@ -109,7 +109,7 @@ class MediaFinder:
 
     def _read_columns(self, metadata: Manifest, member: int) -> dict[str, list[Any]]:
         """Return those columns of a list that could name files."""
-        from replica.datasets.content.tables.table import Table
+        from synod.datasets.content.tables.table import Table
 
         table = Table(metadata, self._open_file)
         names = [field.name for field in table.schema if str(field.type).startswith(("string", "large_string", "int"))]

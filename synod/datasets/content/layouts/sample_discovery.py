@@ -8,14 +8,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors.registry import FileWarn
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.layouts.class_directories import find_classes
-from replica.datasets.content.layouts.companions import are_kinds
-from replica.datasets.content.layouts.file_references import resolve_references
-from replica.datasets.content.layouts.splits import Splits
-from replica.datasets.content.manifest import File, Manifest, SampleLayout
-from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
+from synod.datasets.content.connectors.registry import FileWarn
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.layouts.class_directories import find_classes
+from synod.datasets.content.layouts.companions import are_kinds
+from synod.datasets.content.layouts.file_references import resolve_references
+from synod.datasets.content.layouts.splits import Splits
+from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
 
 _MEDIA: Final = re.compile(
     r"a?png|jpe?g|jpe|jfif|jp2|j2k|gif|bmp|tiff?|webp|avif|hei[cf]|p[bgnp]m|ico|tga|pcx|psd|dds|fits|dcm|nii|pdf"
@@ -111,7 +111,7 @@ class SampleFinder:
 
 def _references(metadata: Manifest, open_file: Callable[[File], Any]) -> Iterator[tuple[str, list[str]]]:
     """Yield each row's metadata file, and the paths that the row names."""
-    from replica.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.table import Table
 
     assert metadata.table is not None
     table = Table(metadata, open_file)

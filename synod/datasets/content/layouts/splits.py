@@ -6,8 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replica.datasets.content.errors import NotATable
 from replica.extras import extra
+from synod.datasets.content.errors import NotATable
 
 Splits = dict[str, list[str]]
 """File names by split."""

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from replica.datasets.content.manifest import Block
 from replica.extras import extra
+from synod.datasets.content.manifest import Block
 
 TARGET_BYTES_MIN: Final = 1 << 20
 TARGET_BYTES_MAX: Final = 32 << 20

@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.content.errors import Changed, ContentError, NoData, Unavailable
-from replica.datasets.content.manifest import File
-from replica.datasets.content.publishing.digests import ProgressMeter, for_each, matches
-from replica.datasets.content.storage.console_files import ConsoleFiles
-from replica.datasets.content.storage.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
-from replica.datasets.content.storage.sources import STREAM_BYTES, Source
+from synod.datasets.content.errors import Changed, ContentError, NoData, Unavailable
+from synod.datasets.content.manifest import File
+from synod.datasets.content.publishing.digests import ProgressMeter, for_each, matches
+from synod.datasets.content.storage.console_files import ConsoleFiles
+from synod.datasets.content.storage.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
+from synod.datasets.content.storage.sources import STREAM_BYTES, Source
 
 PART_BYTES: Final = 16 << 20
 """The smallest part. A file that has only one goes through the console, which takes fewer requests."""

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.manifest import File, pack_blocks
-from replica.datasets.content.publishing.chunker import split_into_blocks, target_block_size
-from replica.datasets.content.storage.sources import REQUEST_BYTES, Source
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.manifest import File, pack_blocks
+from synod.datasets.content.publishing.chunker import split_into_blocks, target_block_size
+from synod.datasets.content.storage.sources import REQUEST_BYTES, Source
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
-from replica.datasets.content.manifest import File, Manifest
-from replica.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches, metered
-from replica.datasets.content.storage.listing import RESERVED_PREFIX
-from replica.datasets.content.storage.remote import put_file, remove_file
-from replica.datasets.content.storage.sources import Source, is_web
 from replica.files.atomic_files import AtomicFile
 from replica.files.scratch_files import scratch_file
+from synod.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
+from synod.datasets.content.manifest import File, Manifest
+from synod.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches, metered
+from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.datasets.content.storage.remote import put_file, remove_file
+from synod.datasets.content.storage.sources import Source, is_web
 
 MKDIR_ATTEMPTS: Final = 8
 
@@ -73,7 +73,7 @@ def store_file(
             if file.executable:
                 set_executable(target.path, executable=True)
         elif target.console is not None:
-            from replica.datasets.content.publishing.console_upload import ConsoleUpload
+            from synod.datasets.content.publishing.console_upload import ConsoleUpload
 
             ConsoleUpload(target.console, target.filesystem()[1], origin, file, meter).run()
         else:

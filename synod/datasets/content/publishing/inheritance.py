@@ -10,12 +10,12 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
-from replica.datasets.content.data import Data
-from replica.datasets.content.errors import ContentError, NotATable, WrongKey
-from replica.datasets.content.manifest import MANIFEST, File, Manifest
-from replica.datasets.content.options import ReadOptions, read_options
-from replica.datasets.interfaces import Artifact
 from replica.text.plurals import counted
+from synod.datasets.content.data import Data
+from synod.datasets.content.errors import ContentError, NotATable, WrongKey
+from synod.datasets.content.manifest import MANIFEST, File, Manifest
+from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.interfaces import Artifact
 
 _log = logging.getLogger("synod.datasets")
 
@@ -83,8 +83,8 @@ class Predecessor:
         """Log the lines that an inherited ``skip_rows`` skips. Raises `NotATable` if they belong to the table."""
         if self._version is None or not (count := self._omitted(read_options(given)).get("skip_rows")):
             return
-        from replica.datasets.content.delimited.headers import fill_names
-        from replica.datasets.content.publishing.skipped_rows import read_skipped_rows
+        from synod.datasets.content.delimited.headers import fill_names
+        from synod.datasets.content.publishing.skipped_rows import read_skipped_rows
 
         options, table, names = self.complete(given), _table_manifest(new), tuple(_column_types(self.manifest))
         has_header = options.header
@@ -184,7 +184,7 @@ def _column_types(manifest: Manifest) -> dict[str, str]:
     manifest = _table_manifest(manifest)
     if not manifest.format:
         return {}
-    from replica.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.table import Table
 
     def refuse(file: File) -> NoReturn:
         raise ContentError(f"the manifest does not describe {file.name}")

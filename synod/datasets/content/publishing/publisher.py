@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import (
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import (
     AccessDenied,
     ContentError,
     NoData,
@@ -25,22 +25,22 @@ from replica.datasets.content.errors import (
     WrongKey,
     warn_about,
 )
-from replica.datasets.content.layouts.discovery import describe
-from replica.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
-from replica.datasets.content.options import ReadOptions, read_options
-from replica.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
-from replica.datasets.content.publishing.file_store import (
+from synod.datasets.content.layouts.discovery import describe
+from synod.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
+from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
+from synod.datasets.content.publishing.file_store import (
     store_file,
     store_files,
     store_manifest,
     unique_name,
     write_errors,
 )
-from replica.datasets.content.reading.block_fetcher import BlockFetcher
-from replica.datasets.content.reading.file_reader import FileReader
-from replica.datasets.content.storage.listing import check_name, list_files
-from replica.datasets.content.storage.remote import stat
-from replica.datasets.content.storage.sources import (
+from synod.datasets.content.reading.block_fetcher import BlockFetcher
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content.storage.listing import check_name, list_files
+from synod.datasets.content.storage.remote import stat
+from synod.datasets.content.storage.sources import (
     LOCATION_VARIABLE,
     Source,
     absolute_uri,
@@ -52,7 +52,7 @@ from replica.datasets.content.storage.sources import (
 )
 
 if TYPE_CHECKING:
-    from replica.datasets.interfaces import Artifact
+    from synod.datasets.interfaces import Artifact
 
 Check = Callable[[Manifest, Callable[[File], Any]], None]
 """Receives a new manifest and a function that opens its files. It raises to refuse the data."""
@@ -133,7 +133,7 @@ class Publisher:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        from replica.datasets.content.tables.frames import for_parquet, to_arrow_table
+        from synod.datasets.content.tables.frames import for_parquet, to_arrow_table
 
         table = for_parquet(to_arrow_table(data))
         directory = local_path(uri) if _is_directory(uri) and Source(uri, self._storage).path else None
@@ -234,8 +234,8 @@ def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: 
     """Raise `WrongKey` unless every row has a key, and a unique one if that is required."""
     import pyarrow as pa
 
-    from replica.datasets.content.tables.joins import KeyIndex
-    from replica.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.joins import KeyIndex
+    from synod.datasets.content.tables.table import Table
 
     if not manifest.format:
         raise WrongKey("; ".join([f"{label} is not a table, so there is no column {key[0]!r}", *manifest.warnings]))

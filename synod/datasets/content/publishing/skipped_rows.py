@@ -11,13 +11,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content.delimited.detection import SAMPLE_LINES
-from replica.datasets.content.delimited.dialect import Dialect, open_lines, parse
-from replica.datasets.content.delimited.headers import Row, is_evident_data
-from replica.datasets.content.manifest import File, Manifest
-from replica.datasets.content.tables.formats import TableFile
-from replica.datasets.content.tables.workbooks import Sheet
-from replica.datasets.simple_csv import count_filled
+from synod.datasets.content.delimited.detection import SAMPLE_LINES
+from synod.datasets.content.delimited.dialect import Dialect, open_lines, parse
+from synod.datasets.content.delimited.headers import Row, is_evident_data
+from synod.datasets.content.manifest import File, Manifest
+from synod.datasets.content.tables.formats import TableFile
+from synod.datasets.content.tables.workbooks import Sheet
+from synod.datasets.simple_csv import count_filled
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,11 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import Changed, ContentError
-from replica.datasets.content.manifest import Block, File, pack_blocks
-from replica.datasets.content.publishing.chunker import split_into_blocks
-from replica.datasets.content.storage.sources import RangesUnsupported, Source, file_name
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import Changed, ContentError
+from synod.datasets.content.manifest import Block, File, pack_blocks
+from synod.datasets.content.publishing.chunker import split_into_blocks
+from synod.datasets.content.storage.sources import RangesUnsupported, Source, file_name
 
 DEFAULT_TARGET_BYTES: Final = 4 << 20
 """The target block size for a file of unknown length."""

@@ -25,14 +25,14 @@ from typing import Final
 
 import msgspec
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import UnsafeName, WriteFailed
-from replica.datasets.content.manifest import File
-from replica.datasets.content.publishing.digests import matches
-from replica.datasets.content.publishing.file_store import set_executable
-from replica.datasets.content.storage.listing import RESERVED_PREFIX, abbreviate, check_name
-from replica.datasets.content.storage.sources import Source
 from replica.files.file_locks import lock_if_supported
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import UnsafeName, WriteFailed
+from synod.datasets.content.manifest import File
+from synod.datasets.content.publishing.digests import matches
+from synod.datasets.content.publishing.file_store import set_executable
+from synod.datasets.content.storage.listing import RESERVED_PREFIX, abbreviate, check_name
+from synod.datasets.content.storage.sources import Source
 
 RECEIPT_ATTRIBUTE: Final = "user.synod.receipt.1"
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}download-"

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from replica.datasets.content.reading.block_fetcher import BlockFetcher
+from synod.datasets.content.reading.block_fetcher import BlockFetcher
 
 FETCH_THREADS: Final = 4
 """Concurrent block fetches per file."""

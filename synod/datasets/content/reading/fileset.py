@@ -9,13 +9,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.datasets.content.cache import Cache
-from replica.datasets.content.errors import NoData, Unchecked
-from replica.datasets.content.manifest import MANIFEST, File, Manifest
-from replica.datasets.content.reading.block_fetcher import BlockFetcher, index_file
-from replica.datasets.content.reading.file_reader import FileReader
-from replica.datasets.content.storage.listing import check_name
-from replica.datasets.content.storage.sources import Source, file_name, names_directory
+from synod.datasets.content.cache import Cache
+from synod.datasets.content.errors import NoData, Unchecked
+from synod.datasets.content.manifest import MANIFEST, File, Manifest
+from synod.datasets.content.reading.block_fetcher import BlockFetcher, index_file
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content.storage.listing import check_name
+from synod.datasets.content.storage.sources import Source, file_name, names_directory
 
 
 def manifest_directory(uri: str, stub: Manifest) -> str:

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from replica.datasets.content.manifest import File
-from replica.datasets.content.reading.block_fetcher import BlockFetcher
-from replica.datasets.content.reading.file_reader import FileReader
-from replica.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.manifest import File
+from synod.datasets.content.reading.block_fetcher import BlockFetcher
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content.reading.fileset import FileSet
 
 THREADS: Final = 16
 FILES_MAX: Final = 64

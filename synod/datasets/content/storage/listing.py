@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from replica.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
-from replica.datasets.content.storage.remote import find_files
-from replica.datasets.content.storage.sources import Source
 from replica.files.atomic_files import TEMPORARY_PREFIX
+from synod.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
+from synod.datasets.content.storage.remote import find_files
+from synod.datasets.content.storage.sources import Source
 
 FILES_MAX: Final = 1_000_000
 

@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
-from replica.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
-from replica.datasets.content.storage.drivers import resolve
 from replica.extras import install_command
 from replica.system.platforms import native_path
+from synod.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
+from synod.datasets.content.storage.drivers import resolve
 
 if TYPE_CHECKING:
-    from replica.datasets.content.storage.console_files import ConsoleFiles
+    from synod.datasets.content.storage.console_files import ConsoleFiles
 
 T = TypeVar("T")
 

@@ -11,15 +11,15 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors.registry import connector_class
-from replica.datasets.content.delimited.detection import detect
-from replica.datasets.content.delimited.dialect import read_rows
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.content.storage.sources import Source, file_name
-from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
-from replica.datasets.content.tables.workbooks import Sheet
 from replica.files.scratch_files import scratch_file
+from synod.datasets.content.connectors.registry import connector_class
+from synod.datasets.content.delimited.detection import detect
+from synod.datasets.content.delimited.dialect import read_rows
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions, Warn
+from synod.datasets.content.storage.sources import Source, file_name
+from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from synod.datasets.content.tables.workbooks import Sheet
 
 _FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
 """How the names of Arrow's types of fractional numbers begin."""

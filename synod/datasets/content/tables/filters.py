@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
-from replica.datasets.content.errors import ContentError, warn_about
+from synod.datasets.content.errors import ContentError, warn_about
 
 
 @dataclass(frozen=True, slots=True, eq=False)

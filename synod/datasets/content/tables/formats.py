@@ -16,8 +16,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Any, Final
 
-from replica.datasets.content.errors import ContentError, NotATable
 from replica.extras import extra
+from synod.datasets.content.errors import ContentError, NotATable
 
 SUFFIXES: Final = {
     **dict.fromkeys(("csv", "tsv", "tab", "psv", "txt"), "csv"),

@@ -10,9 +10,9 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
-from replica.datasets.content.connectors.schemas import without_views
-from replica.datasets.content.errors import ContentError
+from synod.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
+from synod.datasets.content.connectors.schemas import without_views
+from synod.datasets.content.errors import ContentError
 
 
 def to_arrow_table(data: Any) -> Any:

@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.errors import WrongKey
 from replica.text.asset_names import part_name
+from synod.datasets.content.errors import WrongKey
 
 SPLIT_COLUMNS: Final = ("split", "part", "partition", "subset", "set", "fold")
 """In a split with several columns besides its key, the first of these names each sample's split."""

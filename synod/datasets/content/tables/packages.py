@@ -15,14 +15,14 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.errors import ContentError, WrongKey, warn_about
-from replica.datasets.content.manifest import MANIFEST, PATH, Manifest
-from replica.datasets.content.tables.joins import JoinedTable
-from replica.datasets.interfaces import ANNOTATION, SPLIT, is_report
 from replica.text.asset_names import part_name
+from synod.datasets.content.errors import ContentError, WrongKey, warn_about
+from synod.datasets.content.manifest import MANIFEST, PATH, Manifest
+from synod.datasets.content.tables.joins import JoinedTable
+from synod.datasets.interfaces import ANNOTATION, SPLIT, is_report
 
 if TYPE_CHECKING:
-    from replica.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.table import Table
 
 PATH_COLUMNS: Final = ("name", "file_name", "filename", "file", "path", "file_path", "filepath")
 """In a part without a key, the first of these columns names the files."""

@@ -11,18 +11,18 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.excel import Excel
-from replica.datasets.content.connectors.parsed_types import parse_column, parsed_arrow_type, suggest_type
-from replica.datasets.content.connectors.registry import FileWarn, connector_class
-from replica.datasets.content.connectors.schemas import conform, make_batch, without_views
-from replica.datasets.content.connectors.type_inference import TYPES
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
-from replica.datasets.content.layouts.partitions import partition_values
-from replica.datasets.content.manifest import PATH, File, Manifest
-from replica.datasets.content.tables.filters import Condition, filter_batch
-from replica.datasets.content.tables.formats import Meter, TableFile
-from replica.datasets.content.tables.type_advice import text_column_warnings
+from synod.datasets.content.connectors.excel import Excel
+from synod.datasets.content.connectors.parsed_types import parse_column, parsed_arrow_type, suggest_type
+from synod.datasets.content.connectors.registry import FileWarn, connector_class
+from synod.datasets.content.connectors.schemas import conform, make_batch, without_views
+from synod.datasets.content.connectors.type_inference import TYPES
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
+from synod.datasets.content.layouts.partitions import partition_values
+from synod.datasets.content.manifest import PATH, File, Manifest
+from synod.datasets.content.tables.filters import Condition, filter_batch
+from synod.datasets.content.tables.formats import Meter, TableFile
+from synod.datasets.content.tables.type_advice import text_column_warnings
 
 
 class Table:

@@ -13,15 +13,15 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.parsed_types import (
+from synod.datasets.content.connectors.parsed_types import (
     NULL_VALUES,
     NUMBER_PATTERNS,
     normalize_numbers,
     parse_column,
     plain_numbers,
 )
-from replica.datasets.content.connectors.type_inference import COMMA, PATTERNS, TYPES, convert_column, fit_doubles
-from replica.datasets.content.options import ReadOptions, is_parsed_type
+from synod.datasets.content.connectors.type_inference import COMMA, PATTERNS, TYPES, convert_column, fit_doubles
+from synod.datasets.content.options import ReadOptions, is_parsed_type
 
 SHARE_MIN: Final = 0.9
 """The share of a column's cells, without the missing ones, that must look like numbers or times."""

@@ -12,15 +12,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from replica.datasets.content.delimited.detection import SAMPLE_LINES
-from replica.datasets.content.delimited.headers import fill_names, find_header
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.content.tables.formats import TableFile
-from replica.datasets.content.tables.sheet_size import load_sheet, measure_sheet
-from replica.datasets.missing_values import MISSING
-from replica.datasets.non_data_rows import describe_non_data_row
 from replica.extras import extra
+from synod.datasets.content.delimited.detection import SAMPLE_LINES
+from synod.datasets.content.delimited.headers import fill_names, find_header
+from synod.datasets.content.errors import NotATable
+from synod.datasets.content.options import ReadOptions, Warn
+from synod.datasets.content.tables.formats import TableFile
+from synod.datasets.content.tables.sheet_size import load_sheet, measure_sheet
+from synod.datasets.missing_values import MISSING
+from synod.datasets.non_data_rows import describe_non_data_row
 
 _UNCALCULATED: Final = re.compile(rb'<c (?![^<>]*t="str")[^<>]*><f[^<>]*>[^<>]*</f>(?:<v ?/>|<v></v>)?</c>')
 """A cell of the type ``str`` is left out, because its formula may have given an empty text."""

@@ -6,7 +6,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.mlflow.entities import Metric, Pair
 
 ModelStatus: TypeAlias = Literal[
     "LOGGED_MODEL_STATUS_UNSPECIFIED", "LOGGED_MODEL_PENDING", "LOGGED_MODEL_READY", "LOGGED_MODEL_UPLOAD_FAILED"

@@ -10,23 +10,23 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
-from replica.metadata.lifecycle.trash import find_other_home
-from replica.metadata.metrics.names import parse_series_name
-from replica.metadata.mlflow.entities import Metric, Pair, json_number
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.mapping import artifact_uri_in
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
-from replica.metadata.mlflow.models.mapping import LoggedDetails
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.mlflow.validation import remove_tag, validate_count, validate_length
-from replica.metadata.model import (
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import NotFound, WrongState
+from synod.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
+from synod.metadata.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
+from synod.metadata.lifecycle.trash import find_other_home
+from synod.metadata.metrics.names import parse_series_name
+from synod.metadata.mlflow.entities import Metric, Pair, json_number
+from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.experiments import ExperimentStore, require_active
+from synod.metadata.mlflow.mapping import artifact_uri_in
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
+from synod.metadata.mlflow.models.mapping import LoggedDetails
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.mlflow.validation import remove_tag, validate_count, validate_length
+from synod.metadata.model import (
     DEFAULT_EXPERIMENT,
     DELETED_PROPERTY,
     LIVE,
@@ -38,13 +38,13 @@ from replica.metadata.model import (
     is_deleted,
     now_ms,
 )
-from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
-from replica.metadata.objects.spellings import parse_param, spelling_of
-from replica.metadata.objects.tags import split_tags
-from replica.metadata.properties import validate_name
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.uploads.locations import Locations
+from synod.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
+from synod.metadata.objects.spellings import parse_param, spelling_of
+from synod.metadata.objects.tags import split_tags
+from synod.metadata.properties import validate_name
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.locations import Locations
 
 NAME_CHARACTERS_MAX: Final = 500
 

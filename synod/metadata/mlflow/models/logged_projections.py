@@ -8,19 +8,19 @@ from functools import partial
 from itertools import compress
 from typing import Any, get_args
 
-from replica.metadata.backend import Backend
-from replica.metadata.index import topics
-from replica.metadata.index.definitions import Aspect, Partition, Projection
-from replica.metadata.metrics.names import parse_series_name
-from replica.metadata.metrics.summaries import latest_points, point_order
-from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelStatus
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.mapping import to_logged_info
-from replica.metadata.model import Artifact, Point, is_deleted
-from replica.metadata.objects.params import read_params
-from replica.metadata.query.syntax import Field
-from replica.metadata.storage.id_scan import list_ids
-from replica.metadata.storage.keys import EdgeCode, type_number
+from synod.metadata.backend import Backend
+from synod.metadata.index import topics
+from synod.metadata.index.definitions import Aspect, Partition, Projection
+from synod.metadata.metrics.names import parse_series_name
+from synod.metadata.metrics.summaries import latest_points, point_order
+from synod.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelStatus
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.mapping import to_logged_info
+from synod.metadata.model import Artifact, Point, is_deleted
+from synod.metadata.objects.params import read_params
+from synod.metadata.query.syntax import Field
+from synod.metadata.storage.id_scan import list_ids
+from synod.metadata.storage.keys import EdgeCode, type_number
 
 
 class LoggedProjections:

@@ -5,22 +5,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, get_args
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.index.definitions import Projection
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.filters import ATTRIBUTE, ORDERS_MAX, TEXT, Grammar, parse_filter
-from replica.metadata.mlflow.indexed_search import search_page
-from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelOrder, ModelStatus
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.logged_projections import LoggedProjections
-from replica.metadata.mlflow.paging import validate_max_results
-from replica.metadata.mlflow.validation import validate_count
-from replica.metadata.model import LOGGED_MODEL_TYPE, is_deleted
-from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.index.definitions import Projection
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.experiments import ExperimentStore
+from synod.metadata.mlflow.filters import ATTRIBUTE, ORDERS_MAX, TEXT, Grammar, parse_filter
+from synod.metadata.mlflow.indexed_search import search_page
+from synod.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelOrder, ModelStatus
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.logged_projections import LoggedProjections
+from synod.metadata.mlflow.paging import validate_max_results
+from synod.metadata.mlflow.validation import validate_count
+from synod.metadata.model import LOGGED_MODEL_TYPE, is_deleted
+from synod.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
 
 PAGE_MODELS: Final = 50
 

@@ -1,6 +1,6 @@
 """How registered and logged models are stored as native objects, and MLflow's rules for their names. No I/O.
 
-- **Registered models**, their **versions**, **aliases** and **stages** are those of `replica.metadata.assets.models`.
+- **Registered models**, their **versions**, **aliases** and **stages** are those of `synod.metadata.assets.models`.
   `VersionDetails` is a version's custom property ``mlflow``, and its URI is where its files really are.
 - A **prompt** is a registered model with the tag `PROMPT_TAG`. Its versions have that tag too, and no files.
 - A **logged model** is an artifact of type ``synod.logged_model`` with native parameters, tags and points, and
@@ -15,17 +15,17 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replica.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
-from replica.metadata.assets.renaming import RETIRED
-from replica.metadata.assets.stages import STAGES, stage_of
-from replica.metadata.assets.versions import ASSET_NAME_BYTES_MAX
-from replica.metadata.identifiers import MODEL_PREFIX
-from replica.metadata.mlflow.entities import Metric, Pair, to_pairs
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.mapping import SPELLING
-from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
-from replica.metadata.mlflow.validation import validate_length, validate_pairs
-from replica.metadata.model import (
+from synod.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
+from synod.metadata.assets.renaming import RETIRED
+from synod.metadata.assets.stages import STAGES, stage_of
+from synod.metadata.assets.versions import ASSET_NAME_BYTES_MAX
+from synod.metadata.identifiers import MODEL_PREFIX
+from synod.metadata.mlflow.entities import Metric, Pair, to_pairs
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.mapping import SPELLING
+from synod.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
+from synod.metadata.mlflow.validation import validate_length, validate_pairs
+from synod.metadata.model import (
     DESCRIPTION_TAG,
     DETAILS_PROPERTY,
     MODEL_STAGE_TAG,
@@ -33,7 +33,7 @@ from replica.metadata.model import (
     Artifact,
     author_of,
 )
-from replica.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
+from synod.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
 VERSIONS_TAG: Final = "mlflow.modelVersions"
 """On a logged model: the versions that were registered from it, as JSON."""

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.models import ModelHead
-from replica.metadata.assets.references import LATEST
-from replica.metadata.assets.stages import ACTIVE_STAGES, STAGES
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
-from replica.metadata.mlflow.models.mapping import VersionDetails
-from replica.metadata.model import ARCHIVED, DESCRIPTION_TAG, MODEL_TYPE, PUBLISHED, Artifact, Asset, Execution
-from replica.metadata.storage.file_paths import PINNED, is_pinned, parse_path
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.pin_records import PointerName
-from replica.metadata.uploads.locations import Locations
+from synod.metadata.assets.models import ModelHead
+from synod.metadata.assets.references import LATEST
+from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.mlflow.errors import invalid, not_found
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
+from synod.metadata.mlflow.models.mapping import VersionDetails
+from synod.metadata.model import ARCHIVED, DESCRIPTION_TAG, MODEL_TYPE, PUBLISHED, Artifact, Asset, Execution
+from synod.metadata.storage.file_paths import PINNED, is_pinned, parse_path
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.pin_records import PointerName
+from synod.metadata.uploads.locations import Locations
 
 
 class RegistryReader:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from replica.metadata.assets.models import is_prompt
-from replica.metadata.assets.renaming import retired_name
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.errors import already_exists, invalid
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.mlflow.models.entities import RegisteredModel
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.model import Asset, Context, now_ms
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
+from synod.metadata.assets.models import is_prompt
+from synod.metadata.assets.renaming import retired_name
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.errors import already_exists, invalid
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.mlflow.models.entities import RegisteredModel
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.model import Asset, Context, now_ms
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
 
 
 class RegisteredModelStore:

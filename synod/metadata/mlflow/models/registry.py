@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.logged_search import LoggedModelSearch
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.mlflow.models.registered import RegisteredModelStore
-from replica.metadata.mlflow.models.search import RegistrySearch
-from replica.metadata.mlflow.models.sources import SourceResolver
-from replica.metadata.mlflow.models.versions import ModelVersionStore
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.uploads.locations import Locations
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.mlflow.experiments import ExperimentStore
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.logged_search import LoggedModelSearch
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.mlflow.models.registered import RegisteredModelStore
+from synod.metadata.mlflow.models.search import RegistrySearch
+from synod.metadata.mlflow.models.sources import SourceResolver
+from synod.metadata.mlflow.models.versions import ModelVersionStore
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.uploads.locations import Locations
 
 
 class ModelRegistry:

@@ -7,18 +7,18 @@ from functools import partial
 from operator import attrgetter
 from typing import Final
 
-from replica.metadata.assets.models import ModelHead, is_registered
-from replica.metadata.assets.renaming import RETIRED
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.index.definitions import Aspect, Cell, Projection
-from replica.metadata.mlflow.models.entities import ModelVersion
-from replica.metadata.mlflow.models.mapping import VersionDetails, details_of
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.model import PROMPT_TAG, REGISTERED_MODEL_TYPE, Artifact, asset_name_of
-from replica.metadata.query.indexed_models import IndexedModels
-from replica.metadata.query.syntax import Field
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.assets.models import ModelHead, is_registered
+from synod.metadata.assets.renaming import RETIRED
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.index.definitions import Aspect, Cell, Projection
+from synod.metadata.mlflow.models.entities import ModelVersion
+from synod.metadata.mlflow.models.mapping import VersionDetails, details_of
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.model import PROMPT_TAG, REGISTERED_MODEL_TYPE, Artifact, asset_name_of
+from synod.metadata.query.indexed_models import IndexedModels
+from synod.metadata.query.syntax import Field
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 KIND: Final = Field("", "kind")
 """`PROMPT` or ``model``; None for what MLflow does not list, such as a draft or what has been deleted."""

@@ -6,20 +6,20 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
-from replica.metadata.mlflow.indexed_search import search_page
-from replica.metadata.mlflow.models.entities import ModelVersion, RegisteredModel
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.mlflow.models.registry_projections import KIND, PROMPT, RegistryProjections
-from replica.metadata.mlflow.paging import validate_max_results
-from replica.metadata.model import MODEL_TYPE, PROMPT_TAG, Asset
-from replica.metadata.query.indexed_models import IndexedModels
-from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field, Order
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
+from synod.metadata.mlflow.indexed_search import search_page
+from synod.metadata.mlflow.models.entities import ModelVersion, RegisteredModel
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.mlflow.models.registry_projections import KIND, PROMPT, RegistryProjections
+from synod.metadata.mlflow.paging import validate_max_results
+from synod.metadata.model import MODEL_TYPE, PROMPT_TAG, Asset
+from synod.metadata.query.indexed_models import IndexedModels
+from synod.metadata.query.syntax import LISTS, NUMERIC, Condition, Field, Order
 
 CONCURRENT_MODELS: Final = 16
 """Models that a search reads together."""

@@ -10,18 +10,18 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from replica.datasets.content.storage.drivers import is_chained
-from replica.datasets.content.storage.sources import local_path
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.models.entities import ModelVersion
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require, validate_length
-from replica.metadata.model import Artifact
-from replica.metadata.storage.pin_records import PROMPT_SOURCES
-from replica.metadata.uploads.locations import Locations, has_relative_part, is_inside, proxied_path
 from replica.text.asset_names import split_name
+from synod.datasets.content.storage.drivers import is_chained
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.models.entities import ModelVersion
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require, validate_length
+from synod.metadata.model import Artifact
+from synod.metadata.storage.pin_records import PROMPT_SOURCES
+from synod.metadata.uploads.locations import Locations, has_relative_part, is_inside, proxied_path
 
 HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
 """Schemes that name a host to connect to, which MLflow's server refuses too."""

@@ -9,23 +9,23 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
-from replica.metadata.assets.models import VersionFiles, is_prompt
-from replica.metadata.assets.stages import ACTIVE_STAGES
-from replica.metadata.backend import Backend
-from replica.metadata.errors import Referenced
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.mlflow.models.entities import ModelVersion
-from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.mlflow.models.registered import RegisteredModelStore
-from replica.metadata.mlflow.models.sources import Source, SourceResolver, prompt_source
-from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
-from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.assets.models import VersionFiles, is_prompt
+from synod.metadata.assets.stages import ACTIVE_STAGES
+from synod.metadata.backend import Backend
+from synod.metadata.errors import Referenced
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.mlflow.models.entities import ModelVersion
+from synod.metadata.mlflow.models.logged import LoggedModelStore
+from synod.metadata.mlflow.models.reader import RegistryReader
+from synod.metadata.mlflow.models.registered import RegisteredModelStore
+from synod.metadata.mlflow.models.sources import Source, SourceResolver, prompt_source
+from synod.metadata.mlflow.runs import RunStore
+from synod.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
+from synod.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
 
 FindFiles: TypeAlias = Callable[[TransactionBuilder, Source], Awaitable[VersionFiles]]
 

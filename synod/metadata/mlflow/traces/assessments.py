@@ -7,9 +7,9 @@ from collections.abc import Collection
 
 import msgspec
 
-from replica.metadata.mlflow.errors import already_exists, invalid, not_found
-from replica.metadata.model import now_ms
-from replica.metadata.traces.model import Assessment, TraceInfo
+from synod.metadata.mlflow.errors import already_exists, invalid, not_found
+from synod.metadata.model import now_ms
+from synod.metadata.traces.model import Assessment, TraceInfo
 
 
 def derive_id(trace_id: str, assessment: Assessment) -> str:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeGuard
 
-from replica.metadata.traces.model import (
+from synod.metadata.traces.model import (
     COST,
     FINALIZED,
     SESSION,

@@ -7,12 +7,12 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from replica.metadata.index.definitions import Entry
-from replica.metadata.index.sql import insert_rows, scalar, to_json
-from replica.metadata.mlflow.traces.conventions import MODEL, PROVIDER, SPAN_COST, TOKEN_COUNTS, is_number, span_field
-from replica.metadata.mlflow.traces.projections import Selection
-from replica.metadata.storage.trace_keys import TIME_MS_MAX
-from replica.metadata.traces.model import NAME_TAG, SESSION, TOKEN_USAGE, Assessment, Span, TraceInfo, parse_json
+from synod.metadata.index.definitions import Entry
+from synod.metadata.index.sql import insert_rows, scalar, to_json
+from synod.metadata.mlflow.traces.conventions import MODEL, PROVIDER, SPAN_COST, TOKEN_COUNTS, is_number, span_field
+from synod.metadata.mlflow.traces.projections import Selection
+from synod.metadata.storage.trace_keys import TIME_MS_MAX
+from synod.metadata.traces.model import NAME_TAG, SESSION, TOKEN_USAGE, Assessment, Span, TraceInfo, parse_json
 
 
 class FactTable(NamedTuple):

@@ -10,18 +10,18 @@ from typing import Final, NamedTuple
 from cachetools import LRUCache
 
 from replica.client.errors import InvalidArgument, PermissionDenied
-from replica.metadata.batching import map_concurrently
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.runs import RunStore, missing_run
-from replica.metadata.mlflow.traces import conventions
-from replica.metadata.mlflow.validation import KEY_CHARACTERS_MAX, TAG_CHARACTERS_MAX, validate_count, validate_key
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.traces.files import check_size, merge_spans
-from replica.metadata.traces.model import DERIVED_TAGS, FINALIZED, Span, SpanBatch, TraceInfo, TraceRecord
-from replica.metadata.traces.store import BATCHES_MAX, TraceStore
-from replica.metadata.uploads.files import require_write_access
+from synod.metadata.batching import map_concurrently
+from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.experiments import ExperimentStore, require_active
+from synod.metadata.mlflow.runs import RunStore, missing_run
+from synod.metadata.mlflow.traces import conventions
+from synod.metadata.mlflow.validation import KEY_CHARACTERS_MAX, TAG_CHARACTERS_MAX, validate_count, validate_key
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.traces.files import check_size, merge_spans
+from synod.metadata.traces.model import DERIVED_TAGS, FINALIZED, Span, SpanBatch, TraceInfo, TraceRecord
+from synod.metadata.traces.store import BATCHES_MAX, TraceStore
+from synod.metadata.uploads.files import require_write_access
 
 LINKS_MAX: Final = 100
 

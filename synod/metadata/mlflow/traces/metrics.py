@@ -12,17 +12,17 @@ from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 
-from replica.metadata.index.definitions import Aspect, Projection
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.filters import TEXT, parse_filter
-from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
-from replica.metadata.mlflow.traces.fact_tables import ASSESSMENTS, SPANS, TRACES, write_summaries
-from replica.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TIME, TraceFilter
-from replica.metadata.mlflow.traces.search import TraceSearch
-from replica.metadata.query.evaluator import compile_condition
-from replica.metadata.query.syntax import Condition
-from replica.metadata.storage.trace_keys import TIME_MS_MAX
+from synod.metadata.index.definitions import Aspect, Projection
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.filters import TEXT, parse_filter
+from synod.metadata.mlflow.paging import SortKey, paginate, validate_max_results
+from synod.metadata.mlflow.traces.fact_tables import ASSESSMENTS, SPANS, TRACES, write_summaries
+from synod.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TIME, TraceFilter
+from synod.metadata.mlflow.traces.search import TraceSearch
+from synod.metadata.query.evaluator import compile_condition
+from synod.metadata.query.syntax import Condition
+from synod.metadata.storage.trace_keys import TIME_MS_MAX
 
 ViewType = Literal["TRACES", "SPANS", "ASSESSMENTS"]
 AggregationType = Literal["COUNT", "SUM", "AVG", "PERCENTILE", "MIN", "MAX"]

@@ -9,17 +9,17 @@ from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from replica.kv.operations import prefix_end
-from replica.metadata.index import topics
-from replica.metadata.index.cells import select_entries
-from replica.metadata.index.definitions import Aspect, Entry, Partition, Projection
-from replica.metadata.index.sql import scalar, to_json
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.traces.query import EXPERIMENT_ID, ID, TIME, Check, getter
-from replica.metadata.query.syntax import Field
-from replica.metadata.storage.database import Database
-from replica.metadata.storage.trace_keys import parse_pointer, pointer_to
-from replica.metadata.traces.model import TraceRecord
-from replica.metadata.traces.records import TraceTable
+from synod.metadata.index import topics
+from synod.metadata.index.cells import select_entries
+from synod.metadata.index.definitions import Aspect, Entry, Partition, Projection
+from synod.metadata.index.sql import scalar, to_json
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.traces.query import EXPERIMENT_ID, ID, TIME, Check, getter
+from synod.metadata.query.syntax import Field
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.trace_keys import parse_pointer, pointer_to
+from synod.metadata.traces.model import TraceRecord
+from synod.metadata.traces.records import TraceTable
 
 SHARE_MIN: Final = 4
 """A selection of at least one trace in so many makes a projection current for all, which is cheaper the next time."""

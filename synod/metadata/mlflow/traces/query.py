@@ -10,14 +10,14 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_order_by
-from replica.metadata.mlflow.traces.conventions import is_number, to_text
-from replica.metadata.query.evaluator import compile_condition
-from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
-from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
-from replica.metadata.traces.model import NAME_TAG, SESSION, SOURCE_RUN, Assessment, Span, TraceInfo, parse_json
-from replica.metadata.traces.records import is_indexed, term
+from synod.metadata.mlflow.errors import MlflowError, invalid
+from synod.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_order_by
+from synod.metadata.mlflow.traces.conventions import is_number, to_text
+from synod.metadata.query.evaluator import compile_condition
+from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
+from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
+from synod.metadata.traces.model import NAME_TAG, SESSION, SOURCE_RUN, Assessment, Span, TraceInfo, parse_json
+from synod.metadata.traces.records import is_indexed, term
 
 TIME: Final = Field(ATTRIBUTE, "timestamp_ms")
 ID: Final = Field(ATTRIBUTE, "request_id")

@@ -11,18 +11,18 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from functools import partial
 from typing import Final, TypeVar
 
-from replica.metadata.backend import Backend
-from replica.metadata.batching import map_concurrently
-from replica.metadata.identifiers import mlflow_experiment_id
-from replica.metadata.index.definitions import Entry
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.view import View
-from replica.metadata.lifecycle.experiments import experiments_among
-from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.filters import parse_filter
-from replica.metadata.mlflow.indexed_search import search_page
-from replica.metadata.mlflow.paging import (
+from synod.metadata.backend import Backend
+from synod.metadata.batching import map_concurrently
+from synod.metadata.identifiers import mlflow_experiment_id
+from synod.metadata.index.definitions import Entry
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.index.view import View
+from synod.metadata.lifecycle.experiments import experiments_among
+from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.experiments import ExperimentStore
+from synod.metadata.mlflow.filters import parse_filter
+from synod.metadata.mlflow.indexed_search import search_page
+from synod.metadata.mlflow.paging import (
     SortKey,
     decode_token,
     paginate,
@@ -30,9 +30,9 @@ from replica.metadata.mlflow.paging import (
     sort_items,
     validate_max_results,
 )
-from replica.metadata.mlflow.traces.conventions import expected_spans
-from replica.metadata.mlflow.traces.projections import Selection, TraceProjections
-from replica.metadata.mlflow.traces.query import (
+from synod.metadata.mlflow.traces.conventions import expected_spans
+from synod.metadata.mlflow.traces.projections import Selection, TraceProjections
+from synod.metadata.mlflow.traces.query import (
     DEFAULT_ORDER,
     EXPERIMENT_ID,
     GRAMMAR,
@@ -43,14 +43,14 @@ from replica.metadata.mlflow.traces.query import (
     getter,
     parse_orders,
 )
-from replica.metadata.mlflow.traces.span_index import SpanIndex
-from replica.metadata.mlflow.validation import validate_count
-from replica.metadata.query.syntax import Order
-from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
-from replica.metadata.traces.files import merge_spans
-from replica.metadata.traces.model import SESSION, Span, TraceRecord
-from replica.metadata.traces.records import OVERFLOW, SESSION_ASSESSED
-from replica.metadata.traces.store import TraceStore, split_by_size
+from synod.metadata.mlflow.traces.span_index import SpanIndex
+from synod.metadata.mlflow.validation import validate_count
+from synod.metadata.query.syntax import Order
+from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
+from synod.metadata.traces.files import merge_spans
+from synod.metadata.traces.model import SESSION, Span, TraceRecord
+from synod.metadata.traces.records import OVERFLOW, SESSION_ASSESSED
+from synod.metadata.traces.store import TraceStore, split_by_size
 
 T = TypeVar("T")
 

@@ -17,19 +17,19 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.index.cells import select_entries
-from replica.metadata.index.definitions import Aspect, Entry, Projection
-from replica.metadata.index.sql import insert_rows, scalar, to_json
-from replica.metadata.index.view import View
-from replica.metadata.mlflow.traces import trigrams
-from replica.metadata.mlflow.traces.conventions import expected_spans, span_field, to_text
-from replica.metadata.mlflow.traces.fact_tables import SPANS
-from replica.metadata.mlflow.traces.projections import Selection, TraceProjections
-from replica.metadata.mlflow.traces.query import SPAN_LABELS, Check, span_content, span_value
-from replica.metadata.traces.files import merge_spans
-from replica.metadata.traces.model import SIZE_STATS, Span, TraceInfo, TraceRecord
-from replica.metadata.traces.store import TraceStore, split_by_size
+from synod.metadata.batching import batched, map_concurrently
+from synod.metadata.index.cells import select_entries
+from synod.metadata.index.definitions import Aspect, Entry, Projection
+from synod.metadata.index.sql import insert_rows, scalar, to_json
+from synod.metadata.index.view import View
+from synod.metadata.mlflow.traces import trigrams
+from synod.metadata.mlflow.traces.conventions import expected_spans, span_field, to_text
+from synod.metadata.mlflow.traces.fact_tables import SPANS
+from synod.metadata.mlflow.traces.projections import Selection, TraceProjections
+from synod.metadata.mlflow.traces.query import SPAN_LABELS, Check, span_content, span_value
+from synod.metadata.traces.files import merge_spans
+from synod.metadata.traces.model import SIZE_STATS, Span, TraceInfo, TraceRecord
+from synod.metadata.traces.store import TraceStore, split_by_size
 
 UNREAD_MAX: Final = 500
 """With more traces whose files are unread, a search reads them only until its page is full."""

@@ -12,8 +12,8 @@ from contextlib import closing, suppress
 from functools import cache
 from typing import Final
 
-from replica.metadata.query.like import literal_parts
-from replica.metadata.query.syntax import Condition
+from synod.metadata.query.like import literal_parts
+from synod.metadata.query.syntax import Condition
 
 TRIGRAMS_MAX: Final = 48
 """Of one query."""

@@ -17,10 +17,10 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
-from replica.metadata.tracking.artifacts.files import UnusableSource, UploadFailed
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import LoggedFile
 from replica.system.platforms import flush
+from synod.metadata.tracking.artifacts.files import UnusableSource, UploadFailed
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import LoggedFile
 
 RESERVE_BYTES_MAX: Final = 1 << 30
 """A copy leaves its own size free, up to this much, because the training needs the disk too."""
@@ -39,7 +39,7 @@ class FileCopies:
 
     def add(self, record: LoggedFile, source: Path) -> tuple[LoggedFile, int]:
         """Copy a file or directory. Return the record that points at the copy, and its size. Raises `UploadFailed`."""
-        from replica.datasets.content import ContentError
+        from synod.datasets.content import ContentError
 
         directory = self._directory(record)
         copy = directory / (source.name if source.is_file() else "files")
@@ -88,10 +88,10 @@ class FileCopies:
 
 def _copy_all(source: Path, copy: Path) -> int:
     """Copy a file or directory durably, and return its size. Digests are left to the upload."""
-    from replica.datasets.content import Changed
-    from replica.datasets.content.publishing.file_store import FSYNC_FILES_MAX, set_executable
-    from replica.datasets.content.storage.listing import Listing, check_name, list_files
-    from replica.datasets.content.storage.sources import Source
+    from synod.datasets.content import Changed
+    from synod.datasets.content.publishing.file_store import FSYNC_FILES_MAX, set_executable
+    from synod.datasets.content.storage.listing import Listing, check_name, list_files
+    from synod.datasets.content.storage.sources import Source
 
     if source.is_dir():
         listing = list_files(Source(str(source), path=str(source)), hidden=True)

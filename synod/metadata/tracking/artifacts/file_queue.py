@@ -14,23 +14,23 @@ from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 from replica.client.errors import Unavailable
-from replica.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
-from replica.metadata.scores.origins import best_measured
-from replica.metadata.scores.stray_values import is_borrowed
-from replica.metadata.space.checkpoints import best_candidates, checkpoint_directory
-from replica.metadata.tracking.artifacts.file_copies import FileCopies
-from replica.metadata.tracking.artifacts.file_uploader import (
+from replica.system.platforms import now
+from synod.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
+from synod.metadata.scores.origins import best_measured
+from synod.metadata.scores.stray_values import is_borrowed
+from synod.metadata.space.checkpoints import best_candidates, checkpoint_directory
+from synod.metadata.tracking.artifacts.file_copies import FileCopies
+from synod.metadata.tracking.artifacts.file_uploader import (
     FileRegistrar,
     FileUploader,
     WaitingFile,
     same_series,
     waiting_files,
 )
-from replica.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import Cursor, LoggedFile, model_with_later_values
-from replica.metadata.tracking.spooling.spool import Log, LogWriter
-from replica.system.platforms import now
+from synod.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile, model_with_later_values
+from synod.metadata.tracking.spooling.spool import Log, LogWriter
 
 BACKLOG_FILES: Final = 2
 BACKLOG_BYTES: Final = 64 << 20

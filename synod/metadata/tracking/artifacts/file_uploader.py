@@ -12,12 +12,12 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from replica.metadata.space.checkpoints import checkpoint_directory
-from replica.metadata.tracking.artifacts.file_copies import FileCopies
-from replica.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import Cursor, LoggedFile
-from replica.metadata.tracking.spooling.spool import Batch, Log
+from synod.metadata.space.checkpoints import checkpoint_directory
+from synod.metadata.tracking.artifacts.file_copies import FileCopies
+from synod.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
+from synod.metadata.tracking.spooling.spool import Batch, Log
 
 
 @dataclass(slots=True, eq=False)

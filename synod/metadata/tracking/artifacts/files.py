@@ -1,4 +1,4 @@
-"""Upload and download of a run's artifact files, through `replica.datasets.content`. All functions block."""
+"""Upload and download of a run's artifact files, through `synod.datasets.content`. All functions block."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import PURGED, Artifact
-from replica.metadata.properties import validate_name
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
-from replica.metadata.tracking.artifacts.images import encode_png, is_array
-from replica.metadata.tracking.artifacts.progress import progress_bar
-from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, list_selection, with_digests
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import LoggedFile
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.model import PURGED, Artifact
+from synod.metadata.properties import validate_name
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
+from synod.metadata.tracking.artifacts.images import encode_png, is_array
+from synod.metadata.tracking.artifacts.progress import progress_bar
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, list_selection, with_digests
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import LoggedFile
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
@@ -46,8 +46,8 @@ class StorageUnreachable(UploadFailed):
 
 def validate_artifact_name(name: object) -> str:
     """Check that a name is a relative path within its directory. Raises `InvalidValue`."""
-    from replica.datasets.content import ContentError
-    from replica.datasets.content.storage.listing import check_name
+    from synod.datasets.content import ContentError
+    from synod.datasets.content.storage.listing import check_name
 
     found = validate_name("the name of an artifact", name)
     try:
@@ -88,7 +88,7 @@ def root_of_upload(uri: str) -> str:
 
 
 def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None, *, quiet: bool) -> Any:
-    from replica.datasets.content import NoData, Unavailable, UnsafeName, upload
+    from synod.datasets.content import NoData, Unavailable, UnsafeName, upload
 
     name = record.name
     try:
@@ -112,7 +112,7 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
 
 def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if the storage answers a request that does not depend on the file."""
-    from replica.datasets.content.storage.sources import Source
+    from synod.datasets.content.storage.sources import Source
 
     if (source := Source(location, options)).console is not None:
         return False  # its driver has tried them all
@@ -126,8 +126,8 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 
 def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
-    from replica.datasets.content import NoData
-    from replica.datasets.content.storage.sources import Source
+    from synod.datasets.content import NoData
+    from synod.datasets.content.storage.sources import Source
 
     try:
         if (source := Source(uri, options)).path is not None:  # which needs no fsspec
@@ -146,8 +146,8 @@ def fetch_files(
     found: Artifact | TreeSelection, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None
 ) -> Path:
     """Download a file or directory whole, verified by its digests. Raises `ContentError`."""
-    from replica.datasets.content import NoData, download
-    from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
+    from synod.datasets.content import NoData, download
+    from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
 
     sources = None
     if isinstance(found, Artifact):

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.metadata.assets.media_names import CAPTION_PROPERTY, MediaKind, MediaName
-from replica.metadata.objects.params import to_text
-from replica.metadata.tracking.artifacts.images import encode_png, figure_of, is_array, to_array
+from synod.metadata.assets.media_names import CAPTION_PROPERTY, MediaKind, MediaName
+from synod.metadata.objects.params import to_text
+from synod.metadata.tracking.artifacts.images import encode_png, figure_of, is_array, to_array
 
 BINS: Final = 64
 BINS_MAX: Final = 1024

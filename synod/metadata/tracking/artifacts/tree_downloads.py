@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from replica.metadata.assets.file_tree import (
+from synod.metadata.assets.file_tree import (
     LOWEST,
     Layer,
     is_within,
@@ -21,13 +21,13 @@ from replica.metadata.assets.file_tree import (
     to_layer,
     visible_layers,
 )
-from replica.metadata.assets.mounted_versions import find_mounting_run
-from replica.metadata.backend import BackendOwner
-from replica.metadata.errors import NotFound, logger
-from replica.metadata.identifiers import PROXY
-from replica.metadata.lifecycle.run_directories import read_run_directory
-from replica.metadata.lifecycle.stored_runs import StoredRuns
-from replica.metadata.model import (
+from synod.metadata.assets.mounted_versions import find_mounting_run
+from synod.metadata.backend import BackendOwner
+from synod.metadata.errors import NotFound, logger
+from synod.metadata.identifiers import PROXY
+from synod.metadata.lifecycle.run_directories import read_run_directory
+from synod.metadata.lifecycle.stored_runs import StoredRuns
+from synod.metadata.model import (
     DETAILS_PROPERTY,
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
@@ -37,13 +37,13 @@ from replica.metadata.model import (
     Artifact,
     Execution,
 )
-from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
-from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.keys import EdgeCode
+from synod.metadata.objects.file_registry import MANIFEST, lists_files, path_of
+from synod.metadata.space.released import read_deleted
+from synod.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
-    from replica.datasets.content.manifest import File
-    from replica.datasets.content.storage.sources import Source
+    from synod.datasets.content.manifest import File
+    from synod.datasets.content.storage.sources import Source
 
 
 class TreeSelection(NamedTuple):
@@ -107,9 +107,9 @@ class TreeSelector:
 
     async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
-        from replica.datasets.content.errors import ContentError
-        from replica.datasets.content.storage.drivers import is_chained
-        from replica.datasets.content.storage.sources import Source, is_web
+        from synod.datasets.content.errors import ContentError
+        from synod.datasets.content.storage.drivers import is_chained
+        from synod.datasets.content.storage.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
         if not is_layer or ".." in unquote(uri).split("/") or is_chained(uri) or is_web(uri):
@@ -132,7 +132,7 @@ class TreeSelector:
             return {}
 
     async def _list_unrecorded(self, directory: Source, path: str, files: Container[str]) -> dict[str, Source]:
-        from replica.datasets.content.errors import AccessDenied
+        from synod.datasets.content.errors import AccessDenied
 
         try:
             names = await asyncio.to_thread(_list_names, directory, path)
@@ -153,9 +153,9 @@ def _visible(uploads: Iterable[Artifact], path: str) -> list[Artifact]:
 
 
 def _list_names(directory: Source, path: str) -> list[str]:
-    from replica.datasets.content.errors import NoData
-    from replica.datasets.content.storage.listing import list_files
-    from replica.metadata.assets.stored_files import stat
+    from synod.datasets.content.errors import NoData
+    from synod.datasets.content.storage.listing import list_files
+    from synod.metadata.assets.stored_files import stat
 
     top = directory.child(path) if path else directory
     with suppress(NoData):
@@ -169,10 +169,10 @@ def list_selection(
     selection: TreeSelection, options: Mapping[str, Any] | None
 ) -> tuple[dict[str, File], dict[str, Source]]:
     """Return the files of a selection and their sources, by name; a single file has an empty one. Blocks."""
-    from replica.datasets.content.cache import Cache
-    from replica.datasets.content.publishing.digests import digest_file, for_each
-    from replica.datasets.content.reading.fileset import FileSet
-    from replica.datasets.content.storage.sources import Source
+    from synod.datasets.content.cache import Cache
+    from synod.datasets.content.publishing.digests import digest_file, for_each
+    from synod.datasets.content.reading.fileset import FileSet
+    from synod.datasets.content.storage.sources import Source
 
     cache = Cache()
 
@@ -203,11 +203,11 @@ def with_digests(artifact: Artifact, options: Mapping[str, Any] | None) -> Artif
     A file that is being replaced has none, nor has a version that an earlier release or an outside location gave no
     manifest. Those files are taken as they are now; all others must match the manifest.
     """
-    from replica.datasets.content.cache import Cache
-    from replica.datasets.content.errors import Changed, NoData
-    from replica.datasets.content.manifest import Manifest
-    from replica.datasets.content.reading.fileset import FileSet
-    from replica.datasets.content.transfer import describe
+    from synod.datasets.content.cache import Cache
+    from synod.datasets.content.errors import Changed, NoData
+    from synod.datasets.content.manifest import Manifest
+    from synod.datasets.content.reading.fileset import FileSet
+    from synod.datasets.content.transfer import describe
 
     is_logged = artifact.uri and (artifact.type == FILE_TYPE or lists_files(artifact))
     if artifact.digest or not (is_logged or DETAILS_PROPERTY in artifact.custom):

@@ -7,13 +7,13 @@ import tempfile
 from collections.abc import Mapping
 from typing import Any, Final
 
-from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.stored_runs import StoredRuns
-from replica.metadata.model import RUNNING, TRACEBACK_TAGS, Artifact, Execution
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
-from replica.metadata.tracking.capture.output_text import OMITTED
+from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.stored_runs import StoredRuns
+from synod.metadata.model import RUNNING, TRACEBACK_TAGS, Artifact, Execution
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
+from synod.metadata.tracking.capture.output_text import OMITTED
 
 READ_ATTEMPTS: Final = 5
 """A live run deletes its file when it has stored the next one, perhaps during the download."""
@@ -39,7 +39,7 @@ class LogReader:
         Raises:
             ContentError: a file is missing or unreachable.
         """
-        from replica.datasets.content import ContentError
+        from synod.datasets.content import ContentError
 
         for _ in range(READ_ATTEMPTS - 1):
             run, revision, files = await self._list()

@@ -17,17 +17,17 @@ from datetime import UTC, datetime
 from typing import Final
 
 from replica.client.errors import SynodError
-from replica.metadata.tracking.artifacts.files import UploadFailed
-from replica.metadata.tracking.capture.output_tap import OUTPUT_TAP, flush_streams
-from replica.metadata.tracking.capture.output_text import OutputText
-from replica.metadata.tracking.processes.cells import CELLS
-from replica.metadata.tracking.processes.signals import SIGTERM
-from replica.metadata.tracking.processes.uncaught import ipython_shell
-from replica.metadata.tracking.recorder import Recorder
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import LoggedFile
-from replica.metadata.tracking.spooling.spool import LogWriter
 from replica.system.platforms import now
+from synod.metadata.tracking.artifacts.files import UploadFailed
+from synod.metadata.tracking.capture.output_tap import OUTPUT_TAP, flush_streams
+from synod.metadata.tracking.capture.output_text import OutputText
+from synod.metadata.tracking.processes.cells import CELLS
+from synod.metadata.tracking.processes.signals import SIGTERM
+from synod.metadata.tracking.processes.uncaught import ipython_shell
+from synod.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import LoggedFile
+from synod.metadata.tracking.spooling.spool import LogWriter
 
 OUTPUT_DIRECTORY: Final = "logs"
 OUTPUT_FILE: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-rank(\d{1,9})\.log")

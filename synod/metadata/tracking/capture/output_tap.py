@@ -16,10 +16,10 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import IO, Any, Final, TypeAlias
 
-from replica.metadata.tracking.capture import output_relay
-from replica.metadata.tracking.processes.uncaught import ipython_shell
-from replica.metadata.tracking.settings import logger
 from replica.system.children import python_command
+from synod.metadata.tracking.capture import output_relay
+from synod.metadata.tracking.processes.uncaught import ipython_shell
+from synod.metadata.tracking.settings import logger
 
 Listener: TypeAlias = Callable[[int, str], None]
 """Receives a number that identifies the stream, and text."""

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from replica.metadata.arguments import storable_text
-from replica.metadata.tracking.capture.redaction import redact_arguments
+from synod.metadata.arguments import storable_text
+from synod.metadata.tracking.capture.redaction import redact_arguments
 
 COMMAND_CHARACTERS_MAX: Final = 8000
 GIT_TIMEOUT_S: Final = 2.0

@@ -9,8 +9,8 @@ import threading
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from replica.metadata.tracking.processes.uncaught import ipython_shell
-from replica.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.processes.uncaught import ipython_shell
+from synod.metadata.tracking.recorder import Recorder
 
 
 class NotebookCells:

@@ -9,8 +9,8 @@ import traceback
 from collections.abc import Callable
 from typing import Any, Final
 
-from replica.metadata.tracking.processes.open_runs import OPEN_RUNS
-from replica.metadata.tracking.processes.uncaught import LAST_STATEMENT
+from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
+from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
 
 _AFTER_OWN_CHILDREN: Final = -100
 """A finalizer with a negative priority runs once the process has joined its children, which may log to its runs."""

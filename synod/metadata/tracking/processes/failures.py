@@ -9,9 +9,9 @@ import traceback
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from replica.metadata.arguments import storable_text
-from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End
-from replica.metadata.model import CANCELED, COMPLETE, FAILED
+from synod.metadata.arguments import storable_text
+from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End
+from synod.metadata.model import CANCELED, COMPLETE, FAILED
 
 TERMINATED: Final = "terminated by SIGTERM"
 

@@ -12,11 +12,11 @@ from contextlib import suppress
 from typing import Final
 
 from replica.client.errors import Closed, LeaseUnknown, SynodError, WrongCluster
-from replica.metadata.backend import Backend
-from replica.metadata.errors import RunLost
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.states import lease_ended, reclaim_run
 from replica.system.platforms import now
+from synod.metadata.backend import Backend
+from synod.metadata.errors import RunLost
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.lifecycle.states import lease_ended, reclaim_run
 
 RENEWALS: Final = 3
 """Renewals within the lease's time to live."""

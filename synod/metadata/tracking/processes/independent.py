@@ -9,20 +9,20 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from replica.metadata.attempts.creation import prepare_run
-from replica.metadata.attempts.key_lookup import find_target
-from replica.metadata.attempts.records import CREATOR, read_attempts
-from replica.metadata.attempts.starter import AttemptStarter
-from replica.metadata.backend import Backend
-from replica.metadata.errors import RunLost
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
-from replica.metadata.model import RUNNING, Execution
-from replica.metadata.objects.params import batches, write_params
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.processes import ranks
-from replica.metadata.tracking.processes.launch import same_launch
-from replica.metadata.tracking.recorder import SIGNAL_TAG
+from synod.metadata.attempts.creation import prepare_run
+from synod.metadata.attempts.key_lookup import find_target
+from synod.metadata.attempts.records import CREATOR, read_attempts
+from synod.metadata.attempts.starter import AttemptStarter
+from synod.metadata.backend import Backend
+from synod.metadata.errors import RunLost
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
+from synod.metadata.model import RUNNING, Execution
+from synod.metadata.objects.params import batches, write_params
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.processes import ranks
+from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.recorder import SIGNAL_TAG
 
 
 def resumes_by_id(header: Header) -> bool:

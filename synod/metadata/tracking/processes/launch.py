@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final
 
-from replica.metadata.arguments import as_int, storable_text
-from replica.metadata.lifecycle.records import Launch
-from replica.metadata.properties import validate_name
+from synod.metadata.arguments import as_int, storable_text
+from synod.metadata.lifecycle.records import Launch
+from synod.metadata.properties import validate_name
 
 RANK_DIGITS_MAX: Final = 9
 

@@ -15,10 +15,10 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.model import LATER_FAILURE_TAG
-from replica.metadata.tracking.processes.failures import end_for
-from replica.metadata.tracking.recorder import Recorder
-from replica.metadata.tracking.settings import logger
+from synod.metadata.model import LATER_FAILURE_TAG
+from synod.metadata.tracking.processes.failures import end_for
+from synod.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.settings import logger
 
 
 class _OpenRun(msgspec.Struct):

@@ -16,25 +16,25 @@ from msgspec.structs import replace
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
-from replica.metadata.backend import Backend
-from replica.metadata.errors import RunLost, WrongState
-from replica.metadata.lifecycle.records import Begin, End, Header
-from replica.metadata.model import COMPLETE, RUN_TYPE, RUNNING, Artifact, Execution, now_ms
-from replica.metadata.storage.artifact_root import RootAccess, RootLocator
-from replica.metadata.tracking.artifacts.file_queue import FileQueue
-from replica.metadata.tracking.artifacts.files import UploadFailed
-from replica.metadata.tracking.capture.output_capture import OutputCapture
-from replica.metadata.tracking.capture.system_metrics import SystemMonitor
-from replica.metadata.tracking.processes.failures import Failure, end_for, failure_traceback, is_clean
-from replica.metadata.tracking.processes.heartbeat import Heartbeat
-from replica.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S, raised_by_handler
-from replica.metadata.tracking.processes.worker import RunHandle, is_embedded
-from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
-from replica.metadata.tracking.result import DeclaredResult
-from replica.metadata.tracking.settings import logger, spool_root
-from replica.metadata.tracking.upload.backfill import can_backfill
-from replica.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
 from replica.system.platforms import now
+from synod.metadata.backend import Backend
+from synod.metadata.errors import RunLost, WrongState
+from synod.metadata.lifecycle.records import Begin, End, Header
+from synod.metadata.model import COMPLETE, RUN_TYPE, RUNNING, Artifact, Execution, now_ms
+from synod.metadata.storage.artifact_root import RootAccess, RootLocator
+from synod.metadata.tracking.artifacts.file_queue import FileQueue
+from synod.metadata.tracking.artifacts.files import UploadFailed
+from synod.metadata.tracking.capture.output_capture import OutputCapture
+from synod.metadata.tracking.capture.system_metrics import SystemMonitor
+from synod.metadata.tracking.processes.failures import Failure, end_for, failure_traceback, is_clean
+from synod.metadata.tracking.processes.heartbeat import Heartbeat
+from synod.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S, raised_by_handler
+from synod.metadata.tracking.processes.worker import RunHandle, is_embedded
+from synod.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
+from synod.metadata.tracking.result import DeclaredResult
+from synod.metadata.tracking.settings import logger, spool_root
+from synod.metadata.tracking.upload.backfill import can_backfill
+from synod.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
 
 R = TypeVar("R")
 

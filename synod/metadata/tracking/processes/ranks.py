@@ -11,19 +11,19 @@ from functools import partial
 from typing import Final
 
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
-from replica.metadata.attempts.creation import record_spool
-from replica.metadata.attempts.key_lookup import find_run, find_target
-from replica.metadata.attempts.records import StoredAttempt, read_attempts, restarts_since
-from replica.metadata.attempts.resume import already_complete
-from replica.metadata.attempts.starter import bind_header
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
-from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Header
-from replica.metadata.model import COMPLETE, RUNNING, Execution
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.processes.launch import same_launch
-from replica.metadata.tracking.settings import logger
 from replica.system.platforms import now
+from synod.metadata.attempts.creation import record_spool
+from synod.metadata.attempts.key_lookup import find_run, find_target
+from synod.metadata.attempts.records import StoredAttempt, read_attempts, restarts_since
+from synod.metadata.attempts.resume import already_complete
+from synod.metadata.attempts.starter import bind_header
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
+from synod.metadata.lifecycle.records import KEY_TAG, Attempt, Header
+from synod.metadata.model import COMPLETE, RUNNING, Execution
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.settings import logger
 
 RANK_TAG: Final = "synod.rank"
 """The rank that started a run without a key. Unless that is 0, any rank resumes the run as its owner."""

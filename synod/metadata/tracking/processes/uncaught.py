@@ -11,7 +11,7 @@ import sys
 from types import CodeType
 from typing import Any, Final
 
-from replica.metadata.tracking.processes.exit_status import ExitStatus
+from synod.metadata.tracking.processes.exit_status import ExitStatus
 
 _PROMPT_FILES: Final = ("<stdin", "<python-input", "<console>")
 _EXIT_NAMES: Final = frozenset({"exit", "quit", "sys"})

@@ -23,25 +23,25 @@ from msgspec.structs import replace
 from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
 from replica.client.port import scheme_of
-from replica.metadata.attempts.resume import read_fence
-from replica.metadata.backend import Backend
-from replica.metadata.errors import RunLost
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import RUNNING, Artifact, Execution
-from replica.metadata.tracking.artifacts.files import UploadFailed
-from replica.metadata.tracking.capture.output_capture import OutputCapture
-from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.processes.failures import end_for, failure_traceback
-from replica.metadata.tracking.processes.independent import resumes_by_id
-from replica.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S
-from replica.metadata.tracking.recorder import Recorder, RunConfig
-from replica.metadata.tracking.settings import spool_root
-from replica.metadata.tracking.spooling.records import Cursor
-from replica.metadata.tracking.spooling.spool import logs_in
-from replica.metadata.tracking.upload.flusher import UPLOAD_EVERY_S, Flusher
-from replica.metadata.tracking.upload.handover import upload_own_attempts
 from replica.ownership.process import Liveness
 from replica.system.platforms import now
+from synod.metadata.attempts.resume import read_fence
+from synod.metadata.backend import Backend
+from synod.metadata.errors import RunLost
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.model import RUNNING, Artifact, Execution
+from synod.metadata.tracking.artifacts.files import UploadFailed
+from synod.metadata.tracking.capture.output_capture import OutputCapture
+from synod.metadata.tracking.connections import CONNECTIONS
+from synod.metadata.tracking.processes.failures import end_for, failure_traceback
+from synod.metadata.tracking.processes.independent import resumes_by_id
+from synod.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S
+from synod.metadata.tracking.recorder import Recorder, RunConfig
+from synod.metadata.tracking.settings import spool_root
+from synod.metadata.tracking.spooling.records import Cursor
+from synod.metadata.tracking.spooling.spool import logs_in
+from synod.metadata.tracking.upload.flusher import UPLOAD_EVERY_S, Flusher
+from synod.metadata.tracking.upload.handover import upload_own_attempts
 
 R = TypeVar("R")
 

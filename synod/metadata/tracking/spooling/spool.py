@@ -2,7 +2,7 @@
 
     SPOOL/RUN-KEY/KIND-WRITER/header.json      identifies the run; the writer holds an exclusive flock on it while it
                                                lives
-                             /writer.json      identifies the writer (`replica.metadata.tracking.spooling.log_liveness`)
+                             /writer.json      identifies the writer (`synod.metadata.tracking.spooling.log_liveness`)
                              /00000000.log     segments of frames: length, its complement, CRC-32 (4 bytes each), record
 
 Each log has one writing process. A frame is one ``write`` call, so it survives ``kill -9``; an incomplete frame at the
@@ -27,13 +27,13 @@ import msgspec
 
 from replica.client.forking import GUARD
 from replica.files.atomic_files import AtomicFile, flush_directory, flush_path, write_locked
-from replica.metadata.errors import WrongLayout
-from replica.metadata.lifecycle.records import FORMATS, Header
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.log_liveness import WriterMark, writer_liveness
-from replica.metadata.tracking.spooling.records import Cursor, Points, Record
 from replica.ownership.process import Liveness
 from replica.system.platforms import O_BINARY
+from synod.metadata.errors import WrongLayout
+from synod.metadata.lifecycle.records import FORMATS, Header
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.log_liveness import WriterMark, writer_liveness
+from synod.metadata.tracking.spooling.records import Cursor, Points, Record
 
 SEGMENT_BYTES: Final = 4 << 20
 

@@ -10,7 +10,7 @@ from typing import Final
 from replica.client import Compare, Put
 from replica.client.errors import SynodError
 from replica.kv.operations import Transaction
-from replica.metadata.storage.database import Database
+from synod.metadata.storage.database import Database
 
 TTL_S: Final = 10.0
 POLL_S: Final = 0.2

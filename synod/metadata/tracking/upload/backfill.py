@@ -10,11 +10,11 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.assets.media_names import STEP_PROPERTY
-from replica.metadata.attempts.history import encode_params
-from replica.metadata.attempts.late_attempts import CurveMerge, merge_late_attempts
-from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY, write_hidden_media
-from replica.metadata.attempts.records import (
+from synod.metadata.assets.media_names import STEP_PROPERTY
+from synod.metadata.attempts.history import encode_params
+from synod.metadata.attempts.late_attempts import CurveMerge, merge_late_attempts
+from synod.metadata.attempts.media import DEFAULT_STEP_PROPERTY, write_hidden_media
+from synod.metadata.attempts.records import (
     CREATOR,
     NO_FENCE,
     Outcome,
@@ -22,16 +22,16 @@ from replica.metadata.attempts.records import (
     decode_attempt,
     read_attempts,
 )
-from replica.metadata.attempts.starter import place_late_outputs, replaces_training
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.records import End, Header
-from replica.metadata.model import FILE_TYPE, LATE_PROPERTY, RUN_TYPE, TRACEBACK_TAGS, Artifact, asset_name_of
-from replica.metadata.objects.params import read_params, write_params
-from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.recorder import SIGNAL_TAG
-from replica.metadata.tracking.spooling.records import LoggedFile, Params, Record, Tags
+from synod.metadata.attempts.starter import place_late_outputs, replaces_training
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.records import End, Header
+from synod.metadata.model import FILE_TYPE, LATE_PROPERTY, RUN_TYPE, TRACEBACK_TAGS, Artifact, asset_name_of
+from synod.metadata.objects.params import read_params, write_params
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.recorder import SIGNAL_TAG
+from synod.metadata.tracking.spooling.records import LoggedFile, Params, Record, Tags
 
 
 class Backfill(msgspec.Struct, frozen=True, kw_only=True):

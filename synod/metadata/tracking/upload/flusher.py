@@ -9,21 +9,21 @@ from typing import Any, Final, TypeVar
 
 from replica.client.errors import Closed, Indefinite, Overloaded, StorageFull, SynodError, Unavailable, WrongCluster
 from replica.client.store import successor_of
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AttemptNotStarted, NotFound, RunLost
-from replica.metadata.model import Artifact, Execution
-from replica.metadata.storage.artifact_root import RootAccess
-from replica.metadata.tracking.artifacts.file_queue import FileWork
-from replica.metadata.tracking.artifacts.files import UploadFailed
-from replica.metadata.tracking.local import LocalStoreRefused
-from replica.metadata.tracking.processes.heartbeat import Heartbeat
-from replica.metadata.tracking.recorder import Recorder
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import Cursor
-from replica.metadata.tracking.spooling.spool import logs_in
-from replica.metadata.tracking.upload.handover import recover_attempts
-from replica.metadata.tracking.upload.uploader import Uploader, unless_stalled
 from replica.system.platforms import now
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AttemptNotStarted, NotFound, RunLost
+from synod.metadata.model import Artifact, Execution
+from synod.metadata.storage.artifact_root import RootAccess
+from synod.metadata.tracking.artifacts.file_queue import FileWork
+from synod.metadata.tracking.artifacts.files import UploadFailed
+from synod.metadata.tracking.local import LocalStoreRefused
+from synod.metadata.tracking.processes.heartbeat import Heartbeat
+from synod.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import Cursor
+from synod.metadata.tracking.spooling.spool import logs_in
+from synod.metadata.tracking.upload.handover import recover_attempts
+from synod.metadata.tracking.upload.uploader import Uploader, unless_stalled
 
 R = TypeVar("R")
 

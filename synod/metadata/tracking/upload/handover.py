@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from replica.client.errors import Indefinite, Unavailable
-from replica.metadata.attempts.key_lookup import find_target
-from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.tracking.processes.independent import resumes_by_id
-from replica.metadata.tracking.processes.launch import same_launch
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.spool import logs_in
-from replica.metadata.tracking.upload.recovery import SpooledRun, spooled_runs, upload_run
 from replica.ownership.process import Liveness
+from synod.metadata.attempts.key_lookup import find_target
+from synod.metadata.backend import Backend
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.tracking.processes.independent import resumes_by_id
+from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.spool import logs_in
+from synod.metadata.tracking.upload.recovery import SpooledRun, spooled_runs, upload_run
 
 STARTING_MS: Final = 60_000
 """How long a process on another host, whose attempt has not reached the store, is presumed to be alive."""

@@ -12,24 +12,24 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.assets.aliases import decode_change, decode_stamp
-from replica.metadata.assets.ordering import AliasChange, Stamp
-from replica.metadata.assets.references import LATEST
-from replica.metadata.attempts.records import StoredAttempt
-from replica.metadata.backend import Backend
-from replica.metadata.errors import WrongState
-from replica.metadata.lifecycle.legacy import guess_alias_change
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
-from replica.metadata.scores.later_values import move_notes
-from replica.metadata.scores.origins import best_measured
-from replica.metadata.scores.version_metrics import VersionMetrics
-from replica.metadata.space.checkpoints import best_candidates
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.pin_records import PointerName
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spooling.records import LoggedFile, model_with_later_values
+from synod.metadata.assets.aliases import decode_change, decode_stamp
+from synod.metadata.assets.ordering import AliasChange, Stamp
+from synod.metadata.assets.references import LATEST
+from synod.metadata.attempts.records import StoredAttempt
+from synod.metadata.backend import Backend
+from synod.metadata.errors import WrongState
+from synod.metadata.lifecycle.legacy import guess_alias_change
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
+from synod.metadata.scores.later_values import move_notes
+from synod.metadata.scores.origins import best_measured
+from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.space.checkpoints import best_candidates
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.pin_records import PointerName
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.records import LoggedFile, model_with_later_values
 
 LATE_MS: Final = 5000
 """A live run's model that has waited longer than this is late for the changes that were made while it waited."""

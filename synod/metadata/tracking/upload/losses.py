@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from replica.metadata.attempts.rollback import existed_at, shares_ids
-from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import RESERVED
-from replica.metadata.tracking.artifacts.files import is_stored
-from replica.metadata.tracking.spooling.records import Cursor, Input, LoggedFile, Record, Tags
-from replica.metadata.tracking.spooling.spool import Log
+from synod.metadata.attempts.rollback import existed_at, shares_ids
+from synod.metadata.backend import Backend
+from synod.metadata.errors import NotFound
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.model import RESERVED
+from synod.metadata.tracking.artifacts.files import is_stored
+from synod.metadata.tracking.spooling.records import Cursor, Input, LoggedFile, Record, Tags
+from synod.metadata.tracking.spooling.spool import Log
 
 GAP_TAG: Final = "synod.restore_gap"
 """Marks a run that may lack records which it logged between a backup and its restore."""

@@ -11,23 +11,23 @@ from typing import Any, Literal
 import msgspec
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AttemptNotStarted, RunLost, WrongLayout
-from replica.metadata.lifecycle.records import Attempt, End, Header
-from replica.metadata.lifecycle.states import end_run
-from replica.metadata.model import FAILED, LEASE_ENDED, Execution
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.tracking.artifacts.files import UploadFailed
-from replica.metadata.tracking.processes.independent import is_alone, replay_attempt, resumes_by_id
-from replica.metadata.tracking.processes.launch import same_launch
-from replica.metadata.tracking.settings import spool_root
-from replica.metadata.tracking.spooling.log_liveness import recorded_writer
-from replica.metadata.tracking.spooling.records import Cursor, LoggedFile
-from replica.metadata.tracking.spooling.spool import HEADER_FILE, Log, logs_in
-from replica.metadata.tracking.spooling.sync_lock import sync_lock
-from replica.metadata.tracking.upload.losses import predates_restore
-from replica.metadata.tracking.upload.uploader import Uploader
 from replica.ownership.process import Liveness
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AttemptNotStarted, RunLost, WrongLayout
+from synod.metadata.lifecycle.records import Attempt, End, Header
+from synod.metadata.lifecycle.states import end_run
+from synod.metadata.model import FAILED, LEASE_ENDED, Execution
+from synod.metadata.storage.codec import decode_object
+from synod.metadata.tracking.artifacts.files import UploadFailed
+from synod.metadata.tracking.processes.independent import is_alone, replay_attempt, resumes_by_id
+from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.settings import spool_root
+from synod.metadata.tracking.spooling.log_liveness import recorded_writer
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
+from synod.metadata.tracking.spooling.spool import HEADER_FILE, Log, logs_in
+from synod.metadata.tracking.spooling.sync_lock import sync_lock
+from synod.metadata.tracking.upload.losses import predates_restore
+from synod.metadata.tracking.upload.uploader import Uploader
 
 
 class SpooledRun(msgspec.Struct, kw_only=True):

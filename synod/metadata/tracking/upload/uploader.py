@@ -21,34 +21,35 @@ from replica.client.errors import InvalidArgument, SynodError
 from replica.client.store import seconds_since_transfer
 from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple
-from replica.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
-from replica.metadata.attempts.forks import without_required_source
-from replica.metadata.attempts.history import encode_params
-from replica.metadata.attempts.late_attempts import merge_late_attempts
-from replica.metadata.attempts.media import (
+from replica.system.platforms import now
+from synod.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
+from synod.metadata.attempts.forks import without_required_source
+from synod.metadata.attempts.history import encode_params
+from synod.metadata.attempts.late_attempts import merge_late_attempts
+from synod.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
     IMAGES_TAG,
     TABLES_TAG,
     write_media,
 )
-from replica.metadata.attempts.notes import (
+from synod.metadata.attempts.notes import (
     ChangeWarning,
     ClaimWriter,
     identify_attempt,
     points_before,
 )
-from replica.metadata.attempts.rollback import Rebinder, existed_at, needs_rebinding
-from replica.metadata.attempts.starter import AttemptStarter, ImportedAttempt, Predecessor, bind_run
-from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.lifecycle.outputs import Publication
-from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
-from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
-from replica.metadata.metrics.appender import WriterCursor
-from replica.metadata.metrics.archive import encode_block
-from replica.metadata.metrics.rows import Series
-from replica.metadata.model import (
+from synod.metadata.attempts.rollback import Rebinder, existed_at, needs_rebinding
+from synod.metadata.attempts.starter import AttemptStarter, ImportedAttempt, Predecessor, bind_run
+from synod.metadata.backend import Backend
+from synod.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
+from synod.metadata.lifecycle.outputs import Publication
+from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
+from synod.metadata.lifecycle.states import require_owned_run, run_keys, write_result
+from synod.metadata.metrics.appender import WriterCursor
+from synod.metadata.metrics.archive import encode_block
+from synod.metadata.metrics.rows import Series
+from synod.metadata.model import (
     ARCHIVED,
     COMPLETE,
     FAILED,
@@ -61,24 +62,24 @@ from replica.metadata.model import (
     Execution,
     join_roles,
 )
-from replica.metadata.objects import staging
-from replica.metadata.objects.params import put_params, write_params
-from replica.metadata.scores.later_values import move_notes, store_choice
-from replica.metadata.space.checkpoints import Retention, read_superseded, without_cut_off
-from replica.metadata.space.deleter import default_policy, delete_selection
-from replica.metadata.space.planner import Scope
-from replica.metadata.space.reports import REASONS
-from replica.metadata.storage import archive_keys
-from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import ArchiveSection, EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.artifacts.file_uploader import FileRegistrar, FileUploader, waiting_files
-from replica.metadata.tracking.artifacts.files import UnusableSource, UploadFailed, root_of_upload, store_files
-from replica.metadata.tracking.processes.heartbeat import Heartbeat
-from replica.metadata.tracking.processes.ranks import join_attempt
-from replica.metadata.tracking.recorder import Recorder
-from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
-from replica.metadata.tracking.spooling.records import (
+from synod.metadata.objects import staging
+from synod.metadata.objects.params import put_params, write_params
+from synod.metadata.scores.later_values import move_notes, store_choice
+from synod.metadata.space.checkpoints import Retention, read_superseded, without_cut_off
+from synod.metadata.space.deleter import default_policy, delete_selection
+from synod.metadata.space.planner import Scope
+from synod.metadata.space.reports import REASONS
+from synod.metadata.storage import archive_keys
+from synod.metadata.storage.codec import decode_object, encode
+from synod.metadata.storage.keys import ArchiveSection, EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.artifacts.file_uploader import FileRegistrar, FileUploader, waiting_files
+from synod.metadata.tracking.artifacts.files import UnusableSource, UploadFailed, root_of_upload, store_files
+from synod.metadata.tracking.processes.heartbeat import Heartbeat
+from synod.metadata.tracking.processes.ranks import join_attempt
+from synod.metadata.tracking.recorder import Recorder
+from synod.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
+from synod.metadata.tracking.spooling.records import (
     Cursor,
     Input,
     LoggedFile,
@@ -92,10 +93,10 @@ from replica.metadata.tracking.spooling.records import (
     to_series,
     with_absolute_step,
 )
-from replica.metadata.tracking.spooling.spool import Batch, Log, LogWriter
-from replica.metadata.tracking.upload.backfill import Backfill, can_backfill, plan_backfill
-from replica.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
-from replica.metadata.tracking.upload.losses import (
+from synod.metadata.tracking.spooling.spool import Batch, Log, LogWriter
+from synod.metadata.tracking.upload.backfill import Backfill, can_backfill, plan_backfill
+from synod.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
+from synod.metadata.tracking.upload.losses import (
     describe_unsent,
     predates_restore,
     read_unsent,
@@ -103,7 +104,6 @@ from replica.metadata.tracking.upload.losses import (
     require_files,
     require_input,
 )
-from replica.system.platforms import now
 
 R = TypeVar("R")
 

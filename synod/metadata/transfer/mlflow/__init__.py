@@ -1,1 +1,1 @@
-"""The components of the import from MLflow, which `replica.metadata.transfer.from_mlflow` describes."""
+"""The components of the import from MLflow, which `synod.metadata.transfer.from_mlflow` describes."""

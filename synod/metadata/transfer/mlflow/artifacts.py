@@ -9,22 +9,22 @@ from collections import Counter
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
-from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.storage.listing import list_files
-from replica.datasets.content.storage.sources import Source, absolute_uri
-from replica.metadata.identifiers import PROXY
-from replica.metadata.model import Artifact
-from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.database import PREFIX
-from replica.metadata.storage.file_paths import confined_directory
-from replica.metadata.transfer.mlflow.job import ImportJob, is_name
-from replica.metadata.transfer.mlflow.moves import MovedFiles
-from replica.metadata.uploads.files import record_upload
-from replica.metadata.uploads.locations import Locations, is_inside, proxied_path
-from replica.metadata.uploads.manifests import complete_manifest
+from synod.datasets.content.errors import ContentError, NoData, UnsafeName
+from synod.datasets.content.storage.listing import list_files
+from synod.datasets.content.storage.sources import Source, absolute_uri
+from synod.metadata.identifiers import PROXY
+from synod.metadata.model import Artifact
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.database import PREFIX
+from synod.metadata.storage.file_paths import confined_directory
+from synod.metadata.transfer.mlflow.job import ImportJob, is_name
+from synod.metadata.transfer.mlflow.moves import MovedFiles
+from synod.metadata.uploads.files import record_upload
+from synod.metadata.uploads.locations import Locations, is_inside, proxied_path
+from synod.metadata.uploads.manifests import complete_manifest
 
 if TYPE_CHECKING:
-    from replica.datasets.content.manifest import File
+    from synod.datasets.content.manifest import File
 
 
 class _DirectoryNotFound(Exception):
@@ -117,8 +117,8 @@ class ArtifactCopier:
 
 def _copy_directory(origin: Source, target: Source) -> tuple[list[File], int]:
     """Copy the files that the target lacks, and return all files and the number copied. Overwrites nothing."""
-    from replica.datasets.content.publishing.digests import ProgressMeter, digest_file
-    from replica.datasets.content.publishing.file_store import store_file
+    from synod.datasets.content.publishing.digests import ProgressMeter, digest_file
+    from synod.datasets.content.publishing.file_store import store_file
 
     if origin.path is not None and not os.path.exists(origin.path):
         raise _DirectoryNotFound

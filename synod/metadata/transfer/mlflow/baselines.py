@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint
 
 Fields: TypeAlias = Mapping[str, Any]
 """The values that MLflow can change, by name, such as ``status`` or ``tags.KEY``. None stands for an absent one."""

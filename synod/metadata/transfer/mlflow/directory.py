@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from replica.metadata.transfer.databases import temporary_database
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.mlflow.trace_rows import assessment_row, trace_row
+from synod.metadata.transfer.databases import temporary_database
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.mlflow.trace_rows import assessment_row, trace_row
 
 _COLUMNS: Final = {
     "experiments": "experiment_id name artifact_location lifecycle_stage creation_time last_update_time",

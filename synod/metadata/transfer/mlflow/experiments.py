@@ -9,11 +9,11 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from replica.metadata.errors import NotFound, UnitTooLarge, UnknownType
-from replica.metadata.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment
-from replica.metadata.model import (
+from synod.metadata.errors import NotFound, UnitTooLarge, UnknownType
+from synod.metadata.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment
+from synod.metadata.model import (
     ARTIFACT_URI,
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
@@ -25,13 +25,13 @@ from replica.metadata.model import (
     is_deleted,
     now_ms,
 )
-from replica.metadata.properties import merge_properties
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines, Merge, prefixed
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
-from replica.metadata.transfer.mlflow.moves import has_moved
-from replica.metadata.transfer.mlflow.source import Row
-from replica.metadata.uploads.locations import proxied_path
+from synod.metadata.properties import merge_properties
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines, Merge, prefixed
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
+from synod.metadata.transfer.mlflow.moves import has_moved
+from synod.metadata.transfer.mlflow.source import Row
+from synod.metadata.uploads.locations import proxied_path
 
 
 class ExperimentImporter:

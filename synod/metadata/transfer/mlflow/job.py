@@ -12,18 +12,18 @@ import msgspec
 from replica.client import Delete, Put
 from replica.client.errors import Conflict
 from replica.kv.operations import Transaction
-from replica.metadata.batching import batched
-from replica.metadata.errors import Referenced
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.metrics.summaries import point_order
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.models.mapping import is_reserved_tag
-from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
-from replica.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
-from replica.metadata.transfer.mlflow.source import Row, SourceDatabase
-from replica.metadata.transfer.report import ImportReport, TableCount
+from synod.metadata.batching import batched
+from synod.metadata.errors import Referenced
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.metrics.summaries import point_order
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.models.mapping import is_reserved_tag
+from synod.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
+from synod.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.mlflow.schema import DERIVED_TABLES
+from synod.metadata.transfer.mlflow.source import Row, SourceDatabase
+from synod.metadata.transfer.report import ImportReport, TableCount
 
 T = TypeVar("T")
 O = TypeVar("O", Artifact, Context)  # noqa: E741 - an object

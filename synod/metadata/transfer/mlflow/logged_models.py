@@ -6,19 +6,19 @@ from typing import Any, Final, get_args
 
 from msgspec.structs import replace
 
-from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
-from replica.metadata.mlflow.entities import ACTIVE, DELETED, Metric
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.mlflow.models.entities import ModelStatus
-from replica.metadata.model import DELETED_PROPERTY, LOGGED_MODEL_TYPE, Artifact, Point, is_deleted, now_ms
-from replica.metadata.properties import merge_properties
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
-from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
-from replica.metadata.transfer.mlflow.moves import has_moved
-from replica.metadata.transfer.mlflow.registry import RegistryImporter
-from replica.metadata.transfer.mlflow.source import Row, metric_value
+from synod.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
+from synod.metadata.mlflow.entities import ACTIVE, DELETED, Metric
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.mlflow.models.entities import ModelStatus
+from synod.metadata.model import DELETED_PROPERTY, LOGGED_MODEL_TYPE, Artifact, Point, is_deleted, now_ms
+from synod.metadata.properties import merge_properties
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
+from synod.metadata.transfer.mlflow.experiments import ExperimentImporter
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
+from synod.metadata.transfer.mlflow.moves import has_moved
+from synod.metadata.transfer.mlflow.registry import RegistryImporter
+from synod.metadata.transfer.mlflow.source import Row, metric_value
 
 POINTS_TABLE: Final = "logged_model_metrics"
 

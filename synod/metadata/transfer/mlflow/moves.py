@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
-from replica.metadata.storage.file_paths import STORES
-from replica.metadata.traces.model import LOCATION_TAG
-from replica.metadata.transfer.mlflow.source import SourceDatabase
-from replica.metadata.uploads.locations import has_relative_part, proxied_path
+from synod.metadata.storage.file_paths import STORES
+from synod.metadata.traces.model import LOCATION_TAG
+from synod.metadata.transfer.mlflow.source import SourceDatabase
+from synod.metadata.uploads.locations import has_relative_part, proxied_path
 
 TRASH: Final = ".trash"
 """Where the file store moves a deleted experiment, without changing its URIs."""

@@ -16,11 +16,11 @@ from contextlib import asynccontextmanager, closing, suppress
 from typing import Any, Final, TypeVar
 
 from replica.extras import extra
-from replica.metadata.transfer.databases import ensure_index, quote_name, temporary_database
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.mlflow.postgresql_url import INVALID_URL, PostgresqlUrl
-from replica.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS
-from replica.metadata.transfer.mlflow.source import Row, SourceDatabase, prepare_tables
+from synod.metadata.transfer.databases import ensure_index, quote_name, temporary_database
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.mlflow.postgresql_url import INVALID_URL, PostgresqlUrl
+from synod.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS
+from synod.metadata.transfer.mlflow.source import Row, SourceDatabase, prepare_tables
 
 with extra("postgresql"):
     import psycopg

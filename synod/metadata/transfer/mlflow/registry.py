@@ -11,12 +11,12 @@ import json
 from contextlib import suppress
 from typing import Any, Final
 
-from replica.metadata.assets.renaming import RETIRED
-from replica.metadata.assets.stages import stage_of
-from replica.metadata.assets.versions import ASSET_NAME_BYTES_MAX
-from replica.metadata.errors import Referenced
-from replica.metadata.mlflow import MlflowError
-from replica.metadata.model import (
+from synod.metadata.assets.renaming import RETIRED
+from synod.metadata.assets.stages import stage_of
+from synod.metadata.assets.versions import ASSET_NAME_BYTES_MAX
+from synod.metadata.errors import Referenced
+from synod.metadata.mlflow import MlflowError
+from synod.metadata.model import (
     DESCRIPTION_TAG,
     MODEL_STAGE_TAG,
     PURGED,
@@ -26,11 +26,11 @@ from replica.metadata.model import (
     Asset,
     Context,
 )
-from replica.metadata.objects.tags import TAG_BYTES_MAX
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.mlflow.baselines import Baselines, Merge, prefixed
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
-from replica.metadata.transfer.mlflow.source import Row
+from synod.metadata.objects.tags import TAG_BYTES_MAX
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.mlflow.baselines import Baselines, Merge, prefixed
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
+from synod.metadata.transfer.mlflow.source import Row
 
 LINKED_PROMPTS_TAG: Final = "mlflow.linkedPrompts"
 

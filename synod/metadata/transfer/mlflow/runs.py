@@ -10,14 +10,14 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.errors import AlreadyExists
-from replica.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import write_membership
-from replica.metadata.lifecycle.states import report_state
-from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
-from replica.metadata.model import (
+from synod.metadata.errors import AlreadyExists
+from synod.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
+from synod.metadata.lifecycle.experiments import write_membership
+from synod.metadata.lifecycle.states import report_state
+from synod.metadata.mlflow import mapping
+from synod.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
+from synod.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING
+from synod.metadata.model import (
     ARTIFACT_URI,
     DELETED_PROPERTY,
     END_TIME,
@@ -30,21 +30,21 @@ from replica.metadata.model import (
     Point,
     is_deleted,
 )
-from replica.metadata.objects.params import put_params
-from replica.metadata.objects.spellings import parse_param, spelling_of
-from replica.metadata.objects.tags import decode_tag
-from replica.metadata.objects.types import RUN_PROPERTIES
-from replica.metadata.properties import merge_properties
-from replica.metadata.scores.version_metrics import output_role
-from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
-from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, shorten
-from replica.metadata.transfer.mlflow.moves import has_moved
-from replica.metadata.transfer.mlflow.registry import RegistryImporter
-from replica.metadata.transfer.mlflow.source import Row, metric_value, run_id_here
+from synod.metadata.objects.params import put_params
+from synod.metadata.objects.spellings import parse_param, spelling_of
+from synod.metadata.objects.tags import decode_tag
+from synod.metadata.objects.types import RUN_PROPERTIES
+from synod.metadata.properties import merge_properties
+from synod.metadata.scores.version_metrics import output_role
+from synod.metadata.storage.keys import EdgeCode
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
+from synod.metadata.transfer.mlflow.experiments import ExperimentImporter
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, shorten
+from synod.metadata.transfer.mlflow.moves import has_moved
+from synod.metadata.transfer.mlflow.registry import RegistryImporter
+from synod.metadata.transfer.mlflow.source import Row, metric_value, run_id_here
 
 FORMER_PREFIX: Final = "mlflow:"
 """Earlier releases gave a run this and its id as the external id."""

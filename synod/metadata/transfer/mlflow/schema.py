@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from replica.metadata.transfer.databases import ColumnType
+from synod.metadata.transfer.databases import ColumnType
 
 REQUIRED_TABLES: Final = frozenset({"experiments", "runs", "params", "metrics", "tags"})
 

@@ -10,9 +10,9 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, Final, Protocol, TypeAlias
 
-from replica.metadata.identifiers import is_external_run_id
-from replica.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
-from replica.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
+from synod.metadata.identifiers import is_external_run_id
+from synod.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
+from synod.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
 
 Row: TypeAlias = dict[str, Any]
 """A row by column. A column that the schema lacks reads as None."""

@@ -9,7 +9,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from replica.metadata.traces.model import (
+from synod.metadata.traces.model import (
     COST,
     DERIVED_TAGS,
     NAME_TAG,
@@ -20,7 +20,7 @@ from replica.metadata.traces.model import (
     TraceInfo,
     TraceState,
 )
-from replica.metadata.transfer.mlflow.source import Row
+from synod.metadata.transfer.mlflow.source import Row
 
 _METADATA_COLUMNS: Final = {
     TOKEN_USAGE: "input_tokens output_tokens total_tokens cache_read_input_tokens cache_creation_input_tokens "

@@ -9,19 +9,19 @@ from typing import Any, Final
 import msgspec
 
 from replica.client.errors import TooLarge
-from replica.datasets.content.errors import ContentError
-from replica.metadata.errors import InvalidValue
-from replica.metadata.space.traces import delete_traces
-from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
-from replica.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
-from replica.metadata.traces.store import TraceStore
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed, select
-from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
-from replica.metadata.transfer.mlflow.registry import RegistryImporter
-from replica.metadata.transfer.mlflow.source import Row
-from replica.metadata.transfer.mlflow.trace_rows import to_assessment, to_trace_info
+from synod.datasets.content.errors import ContentError
+from synod.metadata.errors import InvalidValue
+from synod.metadata.space.traces import delete_traces
+from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
+from synod.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
+from synod.metadata.traces.store import TraceStore
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed, select
+from synod.metadata.transfer.mlflow.experiments import ExperimentImporter
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint
+from synod.metadata.transfer.mlflow.registry import RegistryImporter
+from synod.metadata.transfer.mlflow.source import Row
+from synod.metadata.transfer.mlflow.trace_rows import to_assessment, to_trace_info
 
 _ATTRIBUTES: Final = ("time_ms", "duration_ms", "state", "client_request_id", "request_preview", "response_preview")
 _MEDIA_URI: Final = re.compile(rb"mlflow-attachment://([0-9a-f-]{36})")

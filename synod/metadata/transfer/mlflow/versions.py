@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
-from replica.metadata.assets.versions import next_version
-from replica.metadata.errors import AlreadyExists
-from replica.metadata.identifiers import MODEL_PREFIX, PROXY
-from replica.metadata.mlflow import MlflowError
-from replica.metadata.mlflow.models import mapping
-from replica.metadata.model import (
+from replica.text.asset_names import split_name
+from synod.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
+from synod.metadata.assets.versions import next_version
+from synod.metadata.errors import AlreadyExists
+from synod.metadata.identifiers import MODEL_PREFIX, PROXY
+from synod.metadata.mlflow import MlflowError
+from synod.metadata.mlflow.models import mapping
+from synod.metadata.model import (
     ARCHIVED,
     MODEL_STAGE_TAG,
     PUBLISHED,
@@ -23,16 +24,15 @@ from replica.metadata.model import (
     Version,
     asset_name_of,
 )
-from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.storage.pin_records import PointerName
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from replica.metadata.transfer.mlflow.baselines import Baselines, prefixed, select
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
-from replica.metadata.transfer.mlflow.moves import has_moved
-from replica.metadata.transfer.mlflow.registry import RegistryImporter, alias_fields, description_tag, version_fields
-from replica.metadata.transfer.mlflow.source import Row, run_id_here
-from replica.text.asset_names import split_name
+from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.storage.pin_records import PointerName
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from synod.metadata.transfer.mlflow.baselines import Baselines, prefixed, select
+from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint
+from synod.metadata.transfer.mlflow.moves import has_moved
+from synod.metadata.transfer.mlflow.registry import RegistryImporter, alias_fields, description_tag, version_fields
+from synod.metadata.transfer.mlflow.source import Row, run_id_here
 
 DELETED_STAGE: Final = "Deleted_Internal"
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.metadata.transfer.files import TransferFileError
-from replica.metadata.transfer.mlflow.schema import BULK_TABLES
-from replica.metadata.transfer.mlflow.source import SourceDatabase
+from synod.metadata.transfer.files import TransferFileError
+from synod.metadata.transfer.mlflow.schema import BULK_TABLES
+from synod.metadata.transfer.mlflow.source import SourceDatabase
 
 DEFAULT: Final = "default"
 """Also the workspace of everything in a store that has none."""

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from replica.extras import extra
-from replica.metadata.assets.media_names import MediaKind, MediaName
-from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.points import validate_metric_name, validate_step
-from replica.metadata.model import Point
-from replica.metadata.tracking.artifacts.media import Histogram, encode_histogram, image_extension
+from synod.metadata.assets.media_names import MediaKind, MediaName
+from synod.metadata.errors import InvalidValue
+from synod.metadata.metrics.points import validate_metric_name, validate_step
+from synod.metadata.model import Point
+from synod.metadata.tracking.artifacts.media import Histogram, encode_histogram, image_extension
 
 with extra("tensorboard"):
     import numpy as np

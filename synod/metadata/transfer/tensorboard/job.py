@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.creation import create_run, prepare_run
-from replica.metadata.attempts.key_lookup import external_id_for, find_run
-from replica.metadata.attempts.media import read_media, write_media
-from replica.metadata.attempts.records import NO_FENCE
-from replica.metadata.attempts.resume import resume_run
-from replica.metadata.attempts.starter import AttemptStarter, bind_run
-from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import Attempt, Begin, End, Header, Launch
-from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
-from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.journal import missing_points
-from replica.metadata.metrics.rows import Series
-from replica.metadata.model import (
+from synod.metadata.attempts.creation import create_run, prepare_run
+from synod.metadata.attempts.key_lookup import external_id_for, find_run
+from synod.metadata.attempts.media import read_media, write_media
+from synod.metadata.attempts.records import NO_FENCE
+from synod.metadata.attempts.resume import resume_run
+from synod.metadata.attempts.starter import AttemptStarter, bind_run
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.records import Attempt, Begin, End, Header, Launch
+from synod.metadata.lifecycle.states import require_owned_run, run_keys, write_result
+from synod.metadata.metrics.columns import by_step
+from synod.metadata.metrics.journal import missing_points
+from synod.metadata.metrics.rows import Series
+from synod.metadata.model import (
     COMPLETE,
     FILE_TYPE,
     RESERVED,
@@ -42,17 +42,17 @@ from replica.metadata.model import (
     is_deleted,
     now_ms,
 )
-from replica.metadata.objects.params import put_params
-from replica.metadata.properties import validate_name
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.artifacts.files import UploadFailed, root_of_upload, store_files
-from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.spooling.records import LoggedFile
-from replica.metadata.transfer.report import ImportReport
+from synod.metadata.objects.params import put_params
+from synod.metadata.properties import validate_name
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.store import AsyncMetadata
+from synod.metadata.tracking.artifacts.files import UploadFailed, root_of_upload, store_files
+from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.spooling.records import LoggedFile
+from synod.metadata.transfer.report import ImportReport
 
 if TYPE_CHECKING:
-    from replica.metadata.transfer.tensorboard.events import MediaCopy, RunEvents
+    from synod.metadata.transfer.tensorboard.events import MediaCopy, RunEvents
 
 EVENTS_PROPERTY: Final = RESERVED + "tensorboard_events"
 MERGED_PROPERTY: Final = RESERVED + "tensorboard_merged_events"
@@ -87,8 +87,8 @@ async def import_tensorboard(
         InvalidValue: the directory has no event files.
         OSError: it cannot be read, or the artifact root cannot be written.
     """
-    from replica.metadata.transfer.tensorboard.events import RunEvents, find_runs
-    from replica.metadata.transfer.tensorboard.parts import merge_parts, read_parts
+    from synod.metadata.transfer.tensorboard.events import RunEvents, find_runs
+    from synod.metadata.transfer.tensorboard.parts import merge_parts, read_parts
 
     root, report = Path(os.path.abspath(directory)), ImportReport(dry_run=dry_run)  # noqa: ASYNC240 - no I/O
     if not (runs := await asyncio.to_thread(list, find_runs(root))):

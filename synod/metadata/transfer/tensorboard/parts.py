@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.points import validate_metric_name
-from replica.metadata.model import Point
-from replica.metadata.transfer.tensorboard.events import RunEvents
+from synod.metadata.errors import InvalidValue
+from synod.metadata.metrics.points import validate_metric_name
+from synod.metadata.model import Point
+from synod.metadata.transfer.tensorboard.events import RunEvents
 
 
 def read_parts(directory: Path, children: Mapping[Path, list[Path]], scratch: Path) -> dict[Path, RunEvents]:

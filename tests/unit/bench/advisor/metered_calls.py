@@ -20,8 +20,8 @@ from bench.workloads.calls import CALLS
 from bench.workloads.config import Workload
 from deploy import Cluster
 from replica.client import AsyncStore
-from replica.console import Settings
-from replica.console.app import create_app
+from synod.console import Settings
+from synod.console.app import create_app
 from tests.support.rounds import Meter, stop_timers
 
 ORDER = sorted(CALLS, key=lambda call: call.endswith("end_run"))

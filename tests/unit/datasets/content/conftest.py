@@ -11,10 +11,10 @@ from urllib.parse import unquote, urlsplit
 import pytest
 
 from replica.client import connect
-from replica.datasets.content import Data
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.publishing.publisher import write
-from replica.metadata import Artifact, Metadata
+from synod.datasets.content import Data
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.publishing.publisher import write
+from synod.metadata import Artifact, Metadata
 from tests.support.shortcuts import shortcuts
 
 __all__ = ["shortcuts"]

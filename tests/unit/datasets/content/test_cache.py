@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from replica.datasets.content import Cache, Changed, ContentError, NoData, Unchecked
+from synod.datasets.content import Cache, Changed, ContentError, NoData, Unchecked
 
 pytestmark = pytest.mark.heavy
 

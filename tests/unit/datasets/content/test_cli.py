@@ -7,10 +7,10 @@ import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import local_store, main
-from replica.cli.datasets import stores
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.cli import local_store, main
+from synod.cli.datasets import stores
+from synod.metadata import Metadata
 
 
 @pytest.fixture
@@ -233,7 +233,7 @@ def test_an_export_to_csv_keeps_durations(run, tmp_path, unit):
     )
 
 
-@pytest.mark.filterwarnings("always::replica.datasets.content.DataWarning")
+@pytest.mark.filterwarnings("always::synod.datasets.content.DataWarning")
 @pytest.mark.parametrize(
     ("cells", "flags", "hint"),
     [
@@ -252,7 +252,7 @@ def test_numbers_that_stay_text_for_their_thousands_separators_are_reported(run,
     assert ("stays text" in said) == bool(hint)
 
 
-@pytest.mark.filterwarnings("always::replica.datasets.content.DataWarning")
+@pytest.mark.filterwarnings("always::synod.datasets.content.DataWarning")
 def test_the_row_numbers_that_pandas_has_stored_are_reported(run, tmp_path):
     pd = pytest.importorskip("pandas")
     pd.DataFrame({"a": [1, 2, 3]}, index=[2, 0, 1]).to_parquet(tmp_path / "t.parquet")

@@ -3,7 +3,7 @@
 import pyarrow.compute as pc
 import pytest
 
-from replica.datasets.content.connectors import NotATable, Reader, connector, format_of
+from synod.datasets.content.connectors import NotATable, Reader, connector, format_of
 
 
 @pytest.mark.parametrize(

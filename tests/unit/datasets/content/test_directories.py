@@ -9,8 +9,8 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 import pytest
 
-from replica.datasets.content import ContentError, DataWarning, NoData, NotATable, manifest
-from replica.datasets.content.storage.sources import local_path
+from synod.datasets.content import ContentError, DataWarning, NoData, NotATable, manifest
+from synod.datasets.content.storage.sources import local_path
 
 pytestmark = pytest.mark.heavy
 

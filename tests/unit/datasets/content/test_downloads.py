@@ -11,10 +11,10 @@ import fsspec
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
-from replica.datasets.content import Cache, NoData, WriteFailed, download, upload
-from replica.datasets.content.reading.download_target import staging_directory
-from replica.datasets.content.storage.listing import list_files
-from replica.datasets.content.storage.sources import Source
+from synod.datasets.content import Cache, NoData, WriteFailed, download, upload
+from synod.datasets.content.reading.download_target import staging_directory
+from synod.datasets.content.storage.listing import list_files
+from synod.datasets.content.storage.sources import Source
 from tests.support.file_names import contents, make
 
 pytestmark = pytest.mark.heavy

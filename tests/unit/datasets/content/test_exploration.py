@@ -9,10 +9,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from replica.datasets.content import ContentError, WrongKey
-from replica.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, profiling, record
-from replica.datasets.exploration.workspace import Workspace
-from replica.metadata.errors import Referenced
+from synod.datasets.content import ContentError, WrongKey
+from synod.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, profiling, record
+from synod.datasets.exploration.workspace import Workspace
+from synod.metadata.errors import Referenced
 
 pytestmark = pytest.mark.heavy
 

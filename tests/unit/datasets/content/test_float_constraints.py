@@ -3,8 +3,8 @@
 import pandas as pd
 import pytest
 
-from replica.datasets.detection import Detector, detect
-from replica.datasets.detection.readers import read_table
+from synod.datasets.detection import Detector, detect
+from synod.datasets.detection.readers import read_table
 
 pytestmark = pytest.mark.heavy
 

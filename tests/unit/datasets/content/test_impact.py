@@ -3,8 +3,8 @@
 import pytest
 
 import synod
-from replica.datasets.repair import repair
-from replica.metadata.mlflow import MlflowStore
+from synod.datasets.repair import repair
+from synod.metadata.mlflow import MlflowStore
 
 pytestmark = pytest.mark.heavy
 

@@ -17,13 +17,13 @@ import pytest
 import xlsxwriter
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.cli.datasets import label_files
 from replica.client import connect
-from replica.datasets.detection import Findings, Labels, Table, TableError, read_findings, read_labels, read_table
-from replica.datasets.detection.origin import Origin, origin_path
-from replica.datasets.repair import repair
-from replica.metadata import Metadata
+from synod.cli import main
+from synod.cli.datasets import label_files
+from synod.datasets.detection import Findings, Labels, Table, TableError, read_findings, read_labels, read_table
+from synod.datasets.detection.origin import Origin, origin_path
+from synod.datasets.repair import repair
+from synod.metadata import Metadata
 from tests.support.sweeps import sweep
 
 TOWNS = {"Boston": "02134", "Holyoke": "01040", "Agawam": "01001", "Austin": "73301", "Fresno": "93650"}

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from replica.datasets.content import DataWarning, NotATable, upload
-from replica.datasets.content.manifest import MANIFEST
+from synod.datasets.content import DataWarning, NotATable, upload
+from synod.datasets.content.manifest import MANIFEST
 from tests.formats import __file__ as formats
 
 pytestmark = pytest.mark.heavy

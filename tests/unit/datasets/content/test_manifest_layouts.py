@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from replica.datasets.content import ContentError
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, Manifest
+from synod.datasets.content import ContentError
+from synod.datasets.content.manifest import LAYOUT, MANIFEST, Manifest
 from tests.formats import __file__ as formats
 
 SAMPLES = sorted(Path(formats).parent.glob("content-*.json"))

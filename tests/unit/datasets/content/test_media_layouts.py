@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from replica.datasets.content import DataWarning
+from synod.datasets.content import DataWarning
 
 
 def files(*patterns):

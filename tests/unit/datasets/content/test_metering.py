@@ -7,9 +7,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from replica.datasets.content.connectors import metering
-from replica.datasets.content.connectors.metering import decompressed_size, parquet_batches
-from replica.datasets.content.connectors.parquet_pages import page_sizes
+from synod.datasets.content.connectors import metering
+from synod.datasets.content.connectors.metering import decompressed_size, parquet_batches
+from synod.datasets.content.connectors.parquet_pages import page_sizes
 
 
 def random_table(rng):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from replica.datasets.content.connectors.delimited_text import DelimitedText
-from replica.datasets.exploration import diff, profile
+from synod.datasets.content.connectors.delimited_text import DelimitedText
+from synod.datasets.exploration import diff, profile
 
 
 def pairs(duplicates):
@@ -42,7 +42,7 @@ def test_groups_of_columns_change_no_result_and_parse_a_file_once(table, monkeyp
 
     expected = results()
     for module in ("column_groups", "workspace"):
-        monkeypatch.setattr(f"replica.datasets.exploration.{module}.COLUMNS_MAX", 2)
+        monkeypatch.setattr(f"synod.datasets.exploration.{module}.COLUMNS_MAX", 2)
     assert results() == expected
     scans, parse = [], DelimitedText._parse
     monkeypatch.setattr(DelimitedText, "_parse", lambda *arguments: scans.append(1) or parse(*arguments))

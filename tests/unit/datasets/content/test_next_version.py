@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.datasets.content import DataWarning, NotATable, WrongKey
+from synod.datasets.content import DataWarning, NotATable, WrongKey
 
 SHOPS = "id,zip,visits\n1,10115,1.200\n2,80331,2.500\n"
 

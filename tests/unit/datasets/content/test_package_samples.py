@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from replica.datasets.content import Data, DataWarning, NoData, WrongKey
-from replica.datasets.content.samples import Shard
-from replica.metadata import InvalidValue
+from synod.datasets.content import Data, DataWarning, NoData, WrongKey
+from synod.datasets.content.samples import Shard
+from synod.metadata import InvalidValue
 
 SOURCES = [
     "frame",

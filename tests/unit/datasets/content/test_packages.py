@@ -5,7 +5,7 @@ import random
 import pandas as pd
 import pytest
 
-from replica.datasets.content import ContentError, WrongKey
+from synod.datasets.content import ContentError, WrongKey
 
 pytestmark = pytest.mark.heavy
 

@@ -4,9 +4,9 @@ import threading
 
 import pytest
 
-from replica.datasets.content import Changed
-from replica.datasets.content.reading import prefetcher
-from replica.datasets.content.storage.sources import Source
+from synod.datasets.content import Changed
+from synod.datasets.content.reading import prefetcher
+from synod.datasets.content.storage.sources import Source
 
 pytestmark = pytest.mark.heavy
 

@@ -7,10 +7,10 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
-from replica.metadata.attempts.forks import link_tags
-from replica.metadata.check import check
-from replica.metadata.space.provenance import ProvenanceKeeper
+from synod.cli import main
+from synod.metadata.attempts.forks import link_tags
+from synod.metadata.check import check
+from synod.metadata.space.provenance import ProvenanceKeeper
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.heavy
@@ -104,7 +104,7 @@ def test_a_model_without_provenance_is_named(md, train, monkeypatch):
     assert md.impact(claims).unfollowed == ()
     monkeypatch.setattr(ProvenanceKeeper, "preserve", forget)
     md.delete(train("fraud", claims), keep="models")
-    monkeypatch.setattr("replica.cli.datasets.impact.open_metadata", lambda *_, **__: nullcontext(md))
+    monkeypatch.setattr("synod.cli.datasets.impact.open_metadata", lambda *_, **__: nullcontext(md))
     said = CliRunner().invoke(main, ["data", "impact", "claims@1.0.0"]).output
     assert "No run or model is known to have used claims@1.0.0" in said
     assert "only if it recorded its data" in said

@@ -7,9 +7,9 @@ from urllib.parse import unquote, urlsplit
 import pandas as pd
 import pytest
 
-from replica.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey
-from replica.datasets.content.storage import listing
-from replica.metadata import InvalidValue
+from synod.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey
+from synod.datasets.content.storage import listing
+from synod.metadata import InvalidValue
 
 pytestmark = pytest.mark.heavy
 
@@ -115,7 +115,7 @@ async def test_data_are_written_and_read_within_asyncio():
     import asyncio
 
     from replica.client import connect_async
-    from replica.metadata import AsyncMetadata
+    from synod.metadata import AsyncMetadata
 
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)

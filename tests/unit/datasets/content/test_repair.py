@@ -12,11 +12,11 @@ import pytest
 import xlsxwriter
 from pyarrow import feather
 
-from replica.datasets.content import WrongKey
-from replica.datasets.content.delimited.dialect import Dialect
-from replica.datasets.detection import Finding, TableError
-from replica.datasets.repair import repair
-from replica.datasets.repair.text_files import edit_delimited, edit_json
+from synod.datasets.content import WrongKey
+from synod.datasets.content.delimited.dialect import Dialect
+from synod.datasets.detection import Finding, TableError
+from synod.datasets.repair import repair
+from synod.datasets.repair.text_files import edit_delimited, edit_json
 
 ROME = {1: {"city": "Rome"}}
 

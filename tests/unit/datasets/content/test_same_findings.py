@@ -8,9 +8,9 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
-from replica.datasets.detection import Detector, Finding, Labels, Table, TableError, detect, read_table
-from replica.datasets.detection.canonical import CanonicalTable
-from replica.datasets.repair import repair
+from synod.datasets.detection import Detector, Finding, Labels, Table, TableError, detect, read_table
+from synod.datasets.detection.canonical import CanonicalTable
+from synod.datasets.repair import repair
 
 ROWS = 120
 SAMPLE = slice(3, ROWS, 7)

@@ -6,8 +6,8 @@ from operator import itemgetter
 import numpy as np
 import pytest
 
-from replica.datasets.content import Cache, Changed
-from replica.datasets.content.storage.sources import local_path
+from synod.datasets.content import Cache, Changed
+from synod.datasets.content.storage.sources import local_path
 
 pytestmark = pytest.mark.heavy
 

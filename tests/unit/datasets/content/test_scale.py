@@ -14,9 +14,9 @@ import pytest
 from pyarrow import csv
 
 from replica.client import connect
-from replica.datasets.content import Cache
-from replica.datasets.content.reading import prefetcher
-from replica.metadata import Metadata
+from synod.datasets.content import Cache
+from synod.datasets.content.reading import prefetcher
+from synod.metadata import Metadata
 
 from .conftest import Handler
 
@@ -26,7 +26,7 @@ MILLION = 1_000_000
 
 MEASURED = """
 import atexit, re, sys, time
-from replica.cli import main
+from synod.cli import main
 peak = lambda: re.search(r"VmHWM:\\s*(\\d+)", open("/proc/self/status").read())[1]
 atexit.register(lambda: print(peak(), time.process_time(), file=sys.stderr))
 main()

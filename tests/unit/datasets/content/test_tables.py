@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from replica.datasets.content import ContentError, NotATable
-from replica.datasets.content.reading.file_reader import FileReader
+from synod.datasets.content import ContentError, NotATable
+from synod.datasets.content.reading.file_reader import FileReader
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true

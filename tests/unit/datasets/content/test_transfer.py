@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from replica.datasets.content import (
+from synod.datasets.content import (
     AccessDenied,
     Changed,
     ContentError,
@@ -19,9 +19,9 @@ from replica.datasets.content import (
     download,
     upload,
 )
-from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.storage import sources
-from replica.datasets.content.storage.sources import local_path
+from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content.storage import sources
+from synod.datasets.content.storage.sources import local_path
 from tests.support.file_names import contents, make
 
 pytestmark = pytest.mark.heavy
@@ -134,7 +134,7 @@ def test_local_transfers_need_no_extra(tmp_path):
     program = """
 import sys
 sys.modules.update(dict.fromkeys(["numpy", "pandas", "pyarrow", "fsspec"]))
-from replica.datasets.content import download, upload
+from synod.datasets.content import download, upload
 stored = upload(sys.argv[1], sys.argv[2])
 download(stored.uri, stored.digest, stored.properties, sys.argv[3])
 """

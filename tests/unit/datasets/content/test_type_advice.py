@@ -12,9 +12,9 @@ import pyarrow.parquet as pq
 import pytest
 import xlsxwriter
 
-from replica.datasets.content import ContentError, DataWarning, NotATable
-from replica.datasets.content.connectors import delimited_text
-from replica.datasets.repair import repair
+from synod.datasets.content import ContentError, DataWarning, NotATable
+from synod.datasets.content.connectors import delimited_text
+from synod.datasets.repair import repair
 
 time = dt.datetime.fromisoformat
 

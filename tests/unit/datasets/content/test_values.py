@@ -16,8 +16,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from replica.datasets.content import ContentError, DataWarning, NotATable, ReadOptions
-from replica.datasets.content.connectors import delimited_text, jsonlines
+from synod.datasets.content import ContentError, DataWarning, NotATable, ReadOptions
+from synod.datasets.content.connectors import delimited_text, jsonlines
 
 pytestmark = pytest.mark.heavy
 
@@ -395,7 +395,7 @@ def workbook(sheets):
 
 @pytest.mark.parametrize("name", ENCODED)
 def test_every_format_is_read_from_a_file_and_a_url_also_for_checking(md, web, name):
-    read_table = pytest.importorskip("replica.datasets.detection").read_table
+    read_table = pytest.importorskip("synod.datasets.detection").read_table
     (web.root / name).write_bytes(ENCODED[name]())
     query = "?key=a%2Fb.png&dir=x/"
     for place in (web.root / name, web.url(name) + query):
@@ -442,7 +442,7 @@ def test_output_of_the_csv_module_round_trips(table, monkeypatch):
         assert rows(table("t.csv", text.getvalue(), separator=separator, quoting=True, header=True)) == expected
 
 
-@pytest.mark.filterwarnings("ignore::replica.datasets.content.DataWarning")
+@pytest.mark.filterwarnings("ignore::synod.datasets.content.DataWarning")
 @pytest.mark.parametrize("name", ["t.csv", "t.txt", "t.json"])
 def test_arbitrary_bytes_are_either_rejected_at_publication_or_readable(table, name):
     chance, read = random.Random(1), 0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from replica.datasets.detection import Labels, Table
-from replica.datasets.detection.evaluation import labels_of
+from synod.datasets.detection import Labels, Table
+from synod.datasets.detection.evaluation import labels_of
 
 CITIES = {
     "1010": ("Wien", "Austria"),

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from replica.datasets.detection import Table
-from replica.datasets.detection.augmentation import AugmentationPolicy, Example, Transformation, learn
+from synod.datasets.detection import Table
+from synod.datasets.detection.augmentation import AugmentationPolicy, Example, Transformation, learn
 
 
 @pytest.mark.parametrize(

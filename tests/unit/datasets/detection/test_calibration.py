@@ -5,8 +5,8 @@ import pytest
 
 from bench.detection import tables
 from bench.detection.curves import THRESHOLDS, largest_fall, leave_one_out
-from replica.datasets.detection import Table, detect
-from replica.datasets.detection.evaluation import evaluate
+from synod.datasets.detection import Table, detect
+from synod.datasets.detection.evaluation import evaluate
 from tests.unit.datasets.detection.test_dependencies import offers
 
 

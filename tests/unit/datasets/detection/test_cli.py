@@ -8,11 +8,11 @@ import re
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.cli.datasets import progress
 from replica.client import connect
-from replica.datasets.detection import read_labels, read_table
-from replica.metadata import Metadata
+from synod.cli import main
+from synod.cli.datasets import progress
+from synod.datasets.detection import read_labels, read_table
+from synod.metadata import Metadata
 from tests.unit.datasets.detection.tables import orders, with_errors
 
 pytestmark = pytest.mark.heavy

@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Table, TableError
-from replica.datasets.detection.constraints import measure, parse
-from replica.datasets.detection.context import Cells
+from synod.datasets.detection import Table, TableError
+from synod.datasets.detection.constraints import measure, parse
+from synod.datasets.detection.context import Cells
 
 TABLE = Table.of(
     {

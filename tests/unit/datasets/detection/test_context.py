@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from replica.datasets.detection import Table, context, substrings
-from replica.datasets.detection.context import Cells
+from synod.datasets.detection import Table, context, substrings
+from synod.datasets.detection.context import Cells
 from tests.unit.datasets.detection.tables import orders
 
 

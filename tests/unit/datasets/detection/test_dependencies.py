@@ -5,10 +5,10 @@ from random import Random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Table, detect
-from replica.datasets.detection.dependencies import discover
-from replica.datasets.detection.evaluation import evaluate
-from replica.datasets.detection.report import render_report
+from synod.datasets.detection import Table, detect
+from synod.datasets.detection.dependencies import discover
+from synod.datasets.detection.evaluation import evaluate
+from synod.datasets.detection.report import render_report
 from tests.unit.datasets.detection.tables import labelled, orders
 
 pytestmark = pytest.mark.heavy

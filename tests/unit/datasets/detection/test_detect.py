@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Detector, TableError, detect
+from synod.datasets.detection import Detector, TableError, detect
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 CLEAN = orders()

@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from replica.datasets.detection.error_rates import ErrorRates
-from replica.datasets.detection.regression import calibrate, fit, probability
+from synod.datasets.detection.error_rates import ErrorRates
+from synod.datasets.detection.regression import calibrate, fit, probability
 
 
 def test_a_column_without_labelled_errors_is_clean_if_errors_are_concentrated():

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Table, TableError
-from replica.datasets.detection.detector import Detector
-from replica.datasets.detection.error_injection import KINDS, inject_errors
-from replica.datasets.detection.evaluation import evaluate, labels_of
+from synod.datasets.detection import Table, TableError
+from synod.datasets.detection.detector import Detector
+from synod.datasets.detection.error_injection import KINDS, inject_errors
+from synod.datasets.detection.evaluation import evaluate, labels_of
 from tests.unit.datasets.detection.tables import orders
 
 CLEAN = Table.of(orders())

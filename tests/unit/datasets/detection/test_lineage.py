@@ -7,8 +7,8 @@ import pandas as pd
 import pytest
 
 from replica.client import connect
-from replica.datasets.detection import Findings, Table, TableError, annotate, detect, read_table, wrong_rows
-from replica.metadata import Metadata, WrongState
+from synod.datasets.detection import Findings, Table, TableError, annotate, detect, read_table, wrong_rows
+from synod.metadata import Metadata, WrongState
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 pytestmark = pytest.mark.heavy

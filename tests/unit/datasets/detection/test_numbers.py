@@ -5,10 +5,10 @@ import random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import detect
-from replica.datasets.detection.context import Cells
-from replica.datasets.detection.numbers import NumericRelations
-from replica.datasets.detection.table import Table
+from synod.datasets.detection import detect
+from synod.datasets.detection.context import Cells
+from synod.datasets.detection.numbers import NumericRelations
+from synod.datasets.detection.table import Table
 
 
 def places(rows=600):

@@ -1,6 +1,6 @@
 """The warning about cells that were not corrected."""
 
-from replica.datasets.detection.omissions import Omissions
+from synod.datasets.detection.omissions import Omissions
 
 
 def test_many_cells_are_named_by_column():

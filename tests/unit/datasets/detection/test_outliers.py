@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Labels, Table, detect
-from replica.datasets.detection.outliers import flag_outliers
-from replica.datasets.detection.predictions import Predictions
+from synod.datasets.detection import Labels, Table, detect
+from synod.datasets.detection.outliers import flag_outliers
+from synod.datasets.detection.predictions import Predictions
 
 TEMPERATURES = np.random.default_rng(0).normal(15, 8, 300).round(1).tolist()
 

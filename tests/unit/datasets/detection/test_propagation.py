@@ -6,8 +6,8 @@ from random import Random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Detector, Labels, Table, detect
-from replica.datasets.detection.repairs import repairs
+from synod.datasets.detection import Detector, Labels, Table, detect
+from synod.datasets.detection.repairs import repairs
 from tests.unit.datasets.detection.tables import orders
 
 pytestmark = pytest.mark.heavy

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from replica.datasets.detection import TableError, read_labels, read_table
 from replica.files.textfiles import TextFileError
+from synod.datasets.detection import TableError, read_labels, read_table
 
 pytestmark = pytest.mark.heavy
 
@@ -111,7 +111,7 @@ def test_composed_and_decomposed_accents_are_equal(saved):
     assert cells(read_table(saved("a\nZu\u0308rich\n"))) == [["Z\u00fcrich"]]
 
 
-@pytest.mark.filterwarnings("ignore::replica.datasets.content.DataWarning")
+@pytest.mark.filterwarnings("ignore::synod.datasets.content.DataWarning")
 def test_any_bytes_are_a_table_or_refused(saved):
     draw = random.Random(3)
     pieces = [b"a", b"1", b",", b";", b"\n", b"\r", b'"', b"\t", b"\x00", b"\xff", "ü".encode(), b" ", b"sep="]

@@ -4,8 +4,8 @@ import re
 
 import numpy as np
 
-from replica.datasets.detection import Findings, Table
-from replica.datasets.detection.report import render_report
+from synod.datasets.detection import Findings, Table
+from synod.datasets.detection.report import render_report
 
 EVIL = "<script>alert(1)</script>"
 

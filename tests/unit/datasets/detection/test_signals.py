@@ -5,9 +5,9 @@ from random import Random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Detector, Table
-from replica.datasets.detection.lookalikes import resemble_by_chance, word_lookalikes
-from replica.datasets.detection.signals import _rare_cases
+from synod.datasets.detection import Detector, Table
+from synod.datasets.detection.lookalikes import resemble_by_chance, word_lookalikes
+from synod.datasets.detection.signals import _rare_cases
 
 ROWS, LABELLED = 400, 40
 STREETS = ["Fullerton", "Division", "Ashland", "Western", "Madison", "Halsted", "Kedzie", "Belmont", "Pulaski"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.datasets.detection import Labels, Table, TableError
+from synod.datasets.detection import Labels, Table, TableError
 
 
 def answer(value, shown, right=""):

@@ -7,11 +7,11 @@ import pytest
 
 from bench.detection.curves import FALL_MAX, THRESHOLDS, largest_fall, measure
 from bench.detection.tables import RECODINGS, census, codes, scattered, survey
-from replica.datasets.detection import Detector, Labels, Table
-from replica.datasets.detection.evaluation import accuracy, ground_truth, labels_of
-from replica.datasets.detection.model import Settings
-from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.substitutions import Substitutions
+from synod.datasets.detection import Detector, Labels, Table
+from synod.datasets.detection.evaluation import accuracy, ground_truth, labels_of
+from synod.datasets.detection.model import Settings
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.substitutions import Substitutions
 
 
 def by_counting(table, labels):

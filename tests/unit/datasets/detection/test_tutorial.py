@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
+from synod.cli import main
 from tests.support.docs import DOCS
 from tests.support.trainings import stop_local_replica
 

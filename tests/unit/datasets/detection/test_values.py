@@ -2,8 +2,8 @@
 
 import pytest
 
-from replica.datasets.detection.table import Column
-from replica.datasets.detection.values import NAMES, ColumnStatistics, form, shape
+from synod.datasets.detection.table import Column
+from synod.datasets.detection.values import NAMES, ColumnStatistics, form, shape
 
 
 def measures(cells, *values, own=0):

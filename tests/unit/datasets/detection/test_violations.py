@@ -7,9 +7,9 @@ from random import Random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Detector, Table, detect, read_table, violations
-from replica.datasets.detection.constraints import measure, parse
-from replica.datasets.detection.context import Cells
+from synod.datasets.detection import Detector, Table, detect, read_table, violations
+from synod.datasets.detection.constraints import measure, parse
+from synod.datasets.detection.context import Cells
 
 pytestmark = pytest.mark.heavy
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, annotated, huggingface_model, inspect, masks, torch_model
+from synod.datasets.inspection import InspectionError, annotated, huggingface_model, inspect, masks, torch_model
 
 torch, transformers, tokenizers, timm = (
     pytest.importorskip(name, reason=f"needs {name}") for name in ("torch", "transformers", "tokenizers", "timm")

@@ -5,8 +5,8 @@ import random
 import numpy as np
 import pytest
 
-from replica.datasets.inspection.examples.grammar import draw, lark_grammar, queries
-from replica.datasets.inspection.examples.network import gradients, train
+from synod.datasets.inspection.examples.grammar import draw, lark_grammar, queries
+from synod.datasets.inspection.examples.network import gradients, train
 
 
 def test_queries_are_different_and_the_grammar_allows_them():
@@ -39,7 +39,7 @@ def test_the_gradients_of_the_network_match_its_loss():
 @pytest.mark.heavy
 def test_the_example_runs_from_queries_to_a_page(tmp_path, capsys):
     pytest.importorskip("lark")
-    from replica.metadata.examples import sql
+    from synod.metadata.examples import sql
 
     arguments = ["--records", "700", "--units", "16", "--steps", "40", "--store", "memory:"]
     assert sql.main([*arguments, "--output", str(tmp_path / "found"), "--page", str(tmp_path / "page.html")]) == 0

@@ -5,8 +5,8 @@ import random
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, read
-from replica.datasets.inspection.findings import Finding, Findings, Sheet
+from synod.datasets.inspection import InspectionError, read
+from synod.datasets.inspection.findings import Finding, Findings, Sheet
 
 NAMES = ("plain", 'quoted "', "line\r\nbreak\u2028", "=1+1")
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, WrongShape, annotated, inspect, patterns, torch_model
+from synod.datasets.inspection import InspectionError, WrongShape, annotated, inspect, patterns, torch_model
 
 from .conftest import texts
 

@@ -5,7 +5,7 @@ import re
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     InspectionError,
     UnknownLayer,
     WrongShape,

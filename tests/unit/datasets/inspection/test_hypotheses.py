@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     InspectionError,
     Records,
     WrongLabels,

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from replica.client import connect
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     InspectionError,
     Model,
     Records,
@@ -17,8 +17,8 @@ from replica.datasets.inspection import (
     verify,
     words,
 )
-from replica.datasets.inspection.images import spatial_grid
-from replica.metadata import Metadata
+from synod.datasets.inspection.images import spatial_grid
+from synod.metadata import Metadata
 
 MASK = np.zeros((80, 8, 12), bool)
 MASK[::2, 4:, 8:] = True

@@ -5,7 +5,7 @@ import tempfile
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     Cache,
     Correlation,
     InspectionError,
@@ -141,8 +141,8 @@ def test_several_models_and_layers_are_told_apart():
 
 def test_the_inspection_is_an_execution_between_its_inputs_and_findings(letters, tmp_path):
     from replica.client import connect
-    from replica.datasets.inspection import Records
-    from replica.metadata import Metadata
+    from synod.datasets.inspection import Records
+    from synod.metadata import Metadata
 
     with connect("memory:") as store:
         md = Metadata(store)

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, Jaccard, MeanDifference, Records, inspect, ngrams
-from replica.datasets.inspection.measures import QuantileBins, QuantileThreshold, Sums
+from synod.datasets.inspection import InspectionError, Jaccard, MeanDifference, Records, inspect, ngrams
+from synod.datasets.inspection.measures import QuantileBins, QuantileThreshold, Sums
 
 from .conftest import texts
 

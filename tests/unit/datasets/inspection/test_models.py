@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import (
+from synod.datasets.inspection import (
     InspectionError,
     UnknownLayer,
     annotated,
@@ -15,7 +15,7 @@ from replica.datasets.inspection import (
     torch_model,
     verify,
 )
-from replica.datasets.inspection.layers import resolve
+from synod.datasets.inspection.layers import resolve
 
 pytestmark = pytest.mark.heavy
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, LogisticProbe, annotated, inspect, ngrams, numeric
+from synod.datasets.inspection import InspectionError, LogisticProbe, annotated, inspect, ngrams, numeric
 
 from .conftest import texts
 

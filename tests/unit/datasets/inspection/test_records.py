@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import Records, WrongShape, inspect, masks, words
-from replica.datasets.inspection.records import align_to_grid, rows_of
+from synod.datasets.inspection import Records, WrongShape, inspect, masks, words
+from synod.datasets.inspection.records import align_to_grid, rows_of
 
 
 def test_blocks_hold_every_record_once_in_an_order_that_the_seed_decides():

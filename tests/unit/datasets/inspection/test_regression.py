@@ -5,7 +5,7 @@ import warnings
 import numpy as np
 import pytest
 
-from replica.datasets.inspection.regression import train
+from synod.datasets.inspection.regression import train
 
 ROWS, UNITS, COLUMNS, C = 2000, 20, 5, 0.1
 

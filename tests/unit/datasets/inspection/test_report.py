@@ -6,8 +6,8 @@ from html.parser import HTMLParser
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import LogisticProbe, Model, hypothesis, inspect, ngrams
 from replica.text.output import printable
+from synod.datasets.inspection import LogisticProbe, Model, hypothesis, inspect, ngrams
 
 from .conftest import Letters, texts
 

@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import Correlation, annotated, inspect
-from replica.datasets.inspection.measures import Sums
-from replica.datasets.inspection.resampling import (
+from synod.datasets.inspection import Correlation, annotated, inspect
+from synod.datasets.inspection.measures import Sums
+from synod.datasets.inspection.resampling import (
     AnalysisSchedule,
     bucket_edges,
     discoveries,

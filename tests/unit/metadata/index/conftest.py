@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric, Pair
+from synod.metadata import AsyncMetadata
+from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric, Pair
 from tests.support.rounds import stop_timers
 
 

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from replica.metadata import NotFound
-from replica.metadata.index import view
-from replica.metadata.index.view import View
-from replica.metadata.query.indexed_related import IndexedRelatedReader
-from replica.metadata.query.indexed_runs import RunPartitions
-from replica.metadata.query.syntax import Field
+from synod.metadata import NotFound
+from synod.metadata.index import view
+from synod.metadata.index.view import View
+from synod.metadata.query.indexed_related import IndexedRelatedReader
+from synod.metadata.query.indexed_runs import RunPartitions
+from synod.metadata.query.syntax import Field
 from tests.support.index_faults import stalled
 from tests.unit.metadata.index.test_engine import names
 

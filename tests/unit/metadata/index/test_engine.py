@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.index import cells, engine, feed
-from replica.metadata.index.definitions import Partition
-from replica.metadata.index.feed import Feed
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.query.indexed_runs import RunPartitions
-from replica.metadata.query.pages import PageScanner
-from replica.metadata.query.syntax import Field
+from synod.metadata import AsyncMetadata
+from synod.metadata.index import cells, engine, feed
+from synod.metadata.index.definitions import Partition
+from synod.metadata.index.feed import Feed
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.query.indexed_runs import RunPartitions
+from synod.metadata.query.pages import PageScanner
+from synod.metadata.query.syntax import Field
 from tests.support.rounds import Meter
 from tests.unit.console.test_mlflow_rounds import twin
 

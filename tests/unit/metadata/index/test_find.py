@@ -5,11 +5,11 @@ import random
 
 import pytest
 
-from replica.metadata import FilterError
-from replica.metadata.attempts.starter import AttemptStarter
-from replica.metadata.index import cells, scans
-from replica.metadata.lifecycle.records import Attempt, Begin, Header, Launch
-from replica.metadata.query.pages import PageScanner
+from synod.metadata import FilterError
+from synod.metadata.attempts.starter import AttemptStarter
+from synod.metadata.index import cells, scans
+from synod.metadata.lifecycle.records import Attempt, Begin, Header, Launch
+from synod.metadata.query.pages import PageScanner
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.heavy

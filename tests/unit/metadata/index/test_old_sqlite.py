@@ -5,8 +5,8 @@ import sqlite3
 import pytest
 
 from replica.client.errors import Unavailable
-from replica.metadata.index import scans
-from replica.metadata.index.sql import SqlFile, insert_rows, scalar
+from synod.metadata.index import scans
+from synod.metadata.index.sql import SqlFile, insert_rows, scalar
 from tests.unit.metadata.index.test_engine import names
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from replica.metadata import Metadata
-from replica.metadata.check import check
+from synod.metadata import Metadata
+from synod.metadata.check import check
 
 
 @pytest.fixture(autouse=True)

@@ -3,7 +3,7 @@
 import tempfile
 from pathlib import Path
 
-from replica.datasets.content import Cache, download
+from synod.datasets.content import Cache, download
 
 NOTES = "notes 100%#?.txt"
 

@@ -10,12 +10,12 @@ import fsspec
 import msgspec
 import pytest
 
-from replica.datasets.content import ContentError, UnsafeName
-from replica.metadata.backup import creation, repository
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository
-from replica.metadata.storage.database import Database
-from replica.metadata.tracking.artifacts import files
-from replica.metadata.uploads.files import record_upload
+from synod.datasets.content import ContentError, UnsafeName
+from synod.metadata.backup import creation, repository
+from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
+from synod.metadata.storage.database import Database
+from synod.metadata.tracking.artifacts import files
+from synod.metadata.uploads.files import record_upload
 from tests.support.uploads import begin_upload
 
 from .support import NOTES, content_of, files_in, train

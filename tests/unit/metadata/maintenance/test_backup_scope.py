@@ -6,13 +6,13 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.metrics import bulk_reader
-from replica.metadata.storage.discovery import find_prefixes
-from replica.metadata.transfer import export
-from replica.metadata.transfer.records import PointsRecord
+from synod.cli import main
+from synod.metadata import Metadata
+from synod.metadata.metrics import bulk_reader
+from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.transfer import export
+from synod.metadata.transfer.records import PointsRecord
 from tests.support.rounds import Meter
 
 from .support import NOTES, train

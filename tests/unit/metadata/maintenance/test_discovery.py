@@ -6,11 +6,11 @@ import pytest
 
 from replica.access.teams import protected_keys
 from replica.client import AsyncStore, connect
-from replica.metadata import Metadata
-from replica.metadata.storage.discovery import find_prefixes
-from replica.metadata.storage.file_paths import hash_path
-from replica.metadata.storage.keys import Keys, hexadecimal
-from replica.metadata.storage.trace_keys import TraceKeys
+from synod.metadata import Metadata
+from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.storage.file_paths import hash_path
+from synod.metadata.storage.keys import Keys, hexadecimal
+from synod.metadata.storage.trace_keys import TraceKeys
 
 
 @pytest.fixture

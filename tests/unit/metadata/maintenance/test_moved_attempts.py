@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 import synod
-from replica.metadata import InvalidValue
-from replica.metadata.attempts.forks import link_tags
-from replica.metadata.attempts.records import Outcome
-from replica.metadata.transfer import export, import_records
-from replica.metadata.transfer.records import ObjectRecord, PointsRecord
-from replica.metadata.uploads.files import record_upload
+from synod.metadata import InvalidValue
+from synod.metadata.attempts.forks import link_tags
+from synod.metadata.attempts.records import Outcome
+from synod.metadata.transfer import export, import_records
+from synod.metadata.transfer.records import ObjectRecord, PointsRecord
+from synod.metadata.uploads.files import record_upload
 from tests.support.uploads import begin_upload
 from tests.unit.metadata.flaky import Flaky
 from tests.unit.metadata.tracking.test_attempts import by_attempt, log_steps
@@ -117,7 +117,7 @@ def test_a_backup_has_every_attempt(md, team, tmp_path, is_repeated):
 
 
 def test_parquet_has_every_attempt(md, team, tmp_path):
-    parquet = pytest.importorskip("replica.metadata.transfer.parquet")
+    parquet = pytest.importorskip("synod.metadata.transfer.parquet")
     resume(md, 5, range(3, 8), 2)
     call(md, lambda inner: parquet.write_parquet(export(inner), tmp_path / "tables"))
     add(team, parquet.read_parquet(tmp_path / "tables"))
@@ -187,7 +187,7 @@ def test_hidden_media_of_an_mlflow_client_outlive_their_run_in_a_detached_one(md
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("is_repeated", [False, True])
 def test_an_import_that_dies_at_any_request_is_finished_by_the_next(md, monkeypatch, is_repeated):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     earlier = records_of(md) if is_repeated else []
     resume(md, 5, range(3, 8), 2)
     records, expected = records_of(md), (md.attempts(JOB), by_attempt(md, JOB), curve(md, JOB))

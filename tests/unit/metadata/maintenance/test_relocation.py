@@ -5,8 +5,8 @@ import shutil
 import fsspec
 import pytest
 
-from replica.metadata import InvalidValue
-from replica.metadata.tracking.artifacts import files
+from synod.metadata import InvalidValue
+from synod.metadata.tracking.artifacts import files
 
 from .support import NOTES, content_of, files_in, train
 

@@ -8,18 +8,18 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import synod
-from replica.cli import main
-from replica.cli.exit_status import NOT_FOUND
-from replica.metadata import InvalidValue, Metadata, NotFound
-from replica.metadata.lifecycle.editing import move_run, rename_run
-from replica.metadata.lifecycle.run_directories import private_directory
-from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.objects import writer
-from replica.metadata.transfer import export, import_records
-from replica.metadata.transfer.importer import Importer
-from replica.metadata.transfer.points import DISCARDED
-from replica.metadata.transfer.records import ObjectRecord
+from synod.cli import main
+from synod.cli.exit_status import NOT_FOUND
+from synod.metadata import InvalidValue, Metadata, NotFound
+from synod.metadata.lifecycle.editing import move_run, rename_run
+from synod.metadata.lifecycle.run_directories import private_directory
+from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.objects import writer
+from synod.metadata.transfer import export, import_records
+from synod.metadata.transfer.importer import Importer
+from synod.metadata.transfer.points import DISCARDED
+from synod.metadata.transfer.records import ObjectRecord
 
 from .support import NOTES, content_of, files_in, train
 from .test_backup import upload

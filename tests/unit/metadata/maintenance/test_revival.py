@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 
-from replica.metadata.assets.versions import AssetStore
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.storage.database import Database
+from synod.metadata.assets.versions import AssetStore
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.storage.database import Database
 
 from .support import content_of, train
 from .test_restore import call

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from replica.metadata.backup.repository import Repository
+from synod.metadata.backup.repository import Repository
 from tests import formats
 
 from .test_restore import call

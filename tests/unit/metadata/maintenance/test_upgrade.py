@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata, upgrade
-from replica.metadata.check import check
-from replica.metadata.storage.keys import LAYOUT
+from synod.metadata import Metadata, upgrade
+from synod.metadata.check import check
+from synod.metadata.storage.keys import LAYOUT
 from tests.formats import metadata as samples
 from tests.formats.metadata.__main__ import ARTIFACTS, RUNS
 

@@ -3,9 +3,9 @@
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
 
 
 @pytest.fixture

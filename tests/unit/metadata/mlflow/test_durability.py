@@ -6,10 +6,10 @@ import tarfile
 import pytest
 
 from replica.client import SynodError, connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric, Pair
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric, Pair
 from tests.formats.metadata.__main__ import RUNS
 from tests.unit.metadata.flaky import Flaky
 from tests.unit.metadata.test_metrics import ARCHIVES
@@ -21,8 +21,8 @@ pytestmark = pytest.mark.heavy
 @pytest.mark.parametrize("whole", [True, False], ids=["one transaction", "several"])
 async def test_a_batch_that_fails_at_any_request_is_stored_once_by_its_retry(mlflow, monkeypatch, once, whole):
     if not whole:
-        monkeypatch.setattr("replica.metadata.mlflow.run_logger.OPERATIONS_MAX", 0)
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0)
+        monkeypatch.setattr("synod.metadata.mlflow.run_logger.OPERATIONS_MAX", 0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0)
     points = [Metric("m", 1.0, 5, step) for step in (0, 1, 5000)]
     batch = points, [Pair("lr", "1e-3")], [Pair("team", "a")]
     for step in itertools.count(1):

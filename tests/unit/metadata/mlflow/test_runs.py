@@ -5,10 +5,10 @@ import math
 
 import pytest
 
-from replica.metadata.identifiers import PARENT_TAG
-from replica.metadata.mlflow import MlflowError, mapping
-from replica.metadata.mlflow.entities import Dataset, DatasetInput, Metric, Pair
-from replica.metadata.model import ACTIVE_FILTER
+from synod.metadata.identifiers import PARENT_TAG
+from synod.metadata.mlflow import MlflowError, mapping
+from synod.metadata.mlflow.entities import Dataset, DatasetInput, Metric, Pair
+from synod.metadata.model import ACTIVE_FILTER
 
 
 def as_dict(pairs):
@@ -153,7 +153,7 @@ async def test_the_latest_value_does_not_depend_on_the_order_of_arrival(mlflow, 
 
 
 async def test_the_pages_of_a_long_history_show_one_revision(mlflow, run_id, monkeypatch):
-    monkeypatch.setattr("replica.metadata.mlflow.history.SEGMENT_POINTS", 10)
+    monkeypatch.setattr("synod.metadata.mlflow.history.SEGMENT_POINTS", 10)
     points = [Metric("m", 1.0, each, each * 1000) for each in range(50)]
     await mlflow.logger.log_batch(run_id, points)
     found, token = await mlflow.history.page(run_id, "m", 7)

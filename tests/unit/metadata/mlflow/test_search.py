@@ -6,14 +6,14 @@ import random
 import pytest
 
 from replica.client import Put
-from replica.metadata.index import scans
-from replica.metadata.mlflow import MlflowError
-from replica.metadata.mlflow.entities import Metric, Pair
-from replica.metadata.mlflow.filters import parse_filter, parse_order_by
-from replica.metadata.mlflow.paging import paginate
-from replica.metadata.mlflow.run_search import GRAMMAR
-from replica.metadata.query.evaluator import compile_condition
-from replica.metadata.query.syntax import Condition, Field, Order
+from synod.metadata.index import scans
+from synod.metadata.mlflow import MlflowError
+from synod.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.mlflow.filters import parse_filter, parse_order_by
+from synod.metadata.mlflow.paging import paginate
+from synod.metadata.mlflow.run_search import GRAMMAR
+from synod.metadata.query.evaluator import compile_condition
+from synod.metadata.query.syntax import Condition, Field, Order
 
 pytestmark = pytest.mark.heavy
 

@@ -3,10 +3,10 @@
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.metrics import chunks, columns, distinct, envelopes, merger, rewrite, tail_summaries
-from replica.metadata.storage import database
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.metrics import chunks, columns, distinct, envelopes, merger, rewrite, tail_summaries
+from synod.metadata.storage import database
 
 
 @pytest.fixture

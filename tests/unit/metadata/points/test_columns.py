@@ -16,18 +16,18 @@ import pytest
 
 from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.console.plots.curves import CurveCache
 from replica.kv.operations import Delete, DeleteRange
-from replica.metadata import AsyncMetadata, Point
-from replica.metadata.check import check
-from replica.metadata.metrics import merger, points
-from replica.metadata.metrics.columns import by_step, decode_column, encode_column
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
-from replica.metadata.results import Curve
-from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.upload.uploader import Uploader
+from synod.console.plots.curves import CurveCache
+from synod.metadata import AsyncMetadata, Point
+from synod.metadata.check import check
+from synod.metadata.metrics import merger, points
+from synod.metadata.metrics.columns import by_step, decode_column, encode_column
+from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
+from synod.metadata.results import Curve
+from synod.metadata.storage.keys import Keys
+from synod.metadata.tracking.upload.uploader import Uploader
 from tests.support.rounds import Meter
 from tests.unit.metadata.flaky import Flaky
 
@@ -264,7 +264,7 @@ async def test_the_checker_misses_no_lost_record_and_deletion_leaves_none(md):
 
 @pytest.mark.usefixtures("small")
 async def test_mlflow_samples_a_long_history_from_its_envelope(md, monkeypatch):
-    monkeypatch.setattr("replica.metadata.mlflow.history.SEGMENT_POINTS", 100)
+    monkeypatch.setattr("synod.metadata.mlflow.history.SEGMENT_POINTS", 100)
     mlflow, meter = MlflowStore(md, ""), Meter()
     run_id = (await mlflow.runs.create("0")).info.run_id
     await mlflow.logger.log_batch(run_id, [Metric("loss", 1.0, step, step) for step in range(512)])
@@ -289,7 +289,7 @@ async def test_a_cached_tail_is_extended_by_the_new_rows_also_after_compaction(m
 
 
 async def test_summaries_of_more_live_runs_than_the_row_cache_holds_read_only_new_rows(md, monkeypatch):
-    monkeypatch.setattr("replica.metadata.metrics.rows.CACHED_POINTS_MAX", 10)
+    monkeypatch.setattr("synod.metadata.metrics.rows.CACHED_POINTS_MAX", 10)
     runs, meter, revisions = [(await md.put_execution("Train")).id for _ in range(3)], Meter(), []
     meter.attach(md.store)
     for step in range(9):

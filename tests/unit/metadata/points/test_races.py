@@ -7,13 +7,13 @@ from contextlib import suppress
 import pytest
 
 from replica.client import MaybeCommitted, SynodError, Unavailable
-from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
-from replica.metadata.tracking.spooling.records import Points
-from replica.metadata.tracking.spooling.spool import LogWriter
-from replica.metadata.tracking.upload.uploader import Uploader
+from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
+from synod.metadata.tracking.spooling.records import Points
+from synod.metadata.tracking.spooling.spool import LogWriter
+from synod.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("small")]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from replica.metadata.metrics.summaries import add_points, latest_point
-from replica.metadata.model import Point
+from synod.metadata.metrics.summaries import add_points, latest_point
+from synod.metadata.model import Point
 
 
 @pytest.mark.parametrize("mlflow_step", [0, 1])

@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replica.client.errors import PermissionDenied
-from replica.console import Settings, create_app
-from replica.metadata import AsyncMetadata, Point
-from replica.metadata.metrics import merger, rewrite, sweeper
+from synod.console import Settings, create_app
+from synod.metadata import AsyncMetadata, Point
+from synod.metadata.metrics import merger, rewrite, sweeper
 from tests.support.nodes import eventually
 from tests.unit.metadata.points.test_columns import read, stored
 

@@ -7,13 +7,13 @@ import zlib
 
 import pytest
 
-from replica.metadata import AsyncMetadata, Point
-from replica.metadata.check import check
-from replica.metadata.metrics import merger, rows, tail_summaries
-from replica.metadata.metrics.summaries import WriterSummary
-from replica.metadata.metrics.tail_summaries import decode_tail_summary
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
+from synod.metadata import AsyncMetadata, Point
+from synod.metadata.check import check
+from synod.metadata.metrics import merger, rows, tail_summaries
+from synod.metadata.metrics.summaries import WriterSummary
+from synod.metadata.metrics.tail_summaries import decode_tail_summary
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
 from tests.support.marks import slow
 from tests.support.rounds import Meter
 from tests.unit.metadata.points.test_columns import stored

@@ -4,7 +4,7 @@ import inspect
 from functools import cached_property, wraps
 
 from replica.client import Get
-from replica.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import TransactionBuilder
 
 TTL_S = 3600
 """So long that no heartbeat falls into a measurement."""

@@ -3,7 +3,7 @@
 import pytest
 
 from replica.client import connect
-from replica.metadata import Metadata
+from synod.metadata import Metadata
 from tests.support.rounds import Meter, stop_timers
 
 from .calls import Scene

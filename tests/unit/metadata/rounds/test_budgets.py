@@ -4,10 +4,10 @@ import inspect
 
 import pytest
 
-from replica.metadata import AlreadyExists, AsyncMetadata, Metadata, NotFound, WrongState
-from replica.metadata.model import SERIAL_BITS
-from replica.metadata.storage.serials import BLOCK_SERIALS
-from replica.metadata.sync_run import SyncRun
+from synod.metadata import AlreadyExists, AsyncMetadata, Metadata, NotFound, WrongState
+from synod.metadata.model import SERIAL_BITS
+from synod.metadata.storage.serials import BLOCK_SERIALS
+from synod.metadata.sync_run import SyncRun
 from tests import counts
 
 from .calls import LOW_LEVEL, READS, RUN_CALLS, TTL_S, WRITES, enter_and_leave

@@ -9,11 +9,11 @@ import pytest
 import synod
 from replica.client.errors import WrongCluster
 from replica.client.options import make_options
-from replica.metadata import fluent
-from replica.metadata.tracking import connections
-from replica.metadata.tracking.connections import ConnectionCache
-from replica.metadata.tracking.processes.owner import ANSWER_TIMEOUT_S
-from replica.metadata.tracking.upload import uploader
+from synod.metadata import fluent
+from synod.metadata.tracking import connections
+from synod.metadata.tracking.connections import ConnectionCache
+from synod.metadata.tracking.processes.owner import ANSWER_TIMEOUT_S
+from synod.metadata.tracking.upload import uploader
 from tests import counts
 from tests.support.trainings import wait_until
 

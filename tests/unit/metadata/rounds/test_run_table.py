@@ -6,14 +6,14 @@ import pandas as pd
 import pytest
 
 import synod
-from replica.metadata import AsyncMetadata
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric, Pair
-from replica.metadata.model import RUN_TYPE
-from replica.metadata.query import run_table
-from replica.metadata.storage import id_scan
-from replica.metadata.storage.keys import hexadecimal
-from replica.metadata.tracking import connections
+from synod.metadata import AsyncMetadata
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.model import RUN_TYPE
+from synod.metadata.query import run_table
+from synod.metadata.storage import id_scan
+from synod.metadata.storage.keys import hexadecimal
+from synod.metadata.tracking import connections
 from tests import counts
 
 from .calls import TTL_S

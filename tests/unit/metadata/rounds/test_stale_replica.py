@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replica.client import Compacted, Get, MaybeCommitted, StorageFull, Unavailable
-from replica.metadata import (
+from synod.metadata import (
     AliasMoved,
     AlreadyExists,
     Artifact,
@@ -22,11 +22,11 @@ from replica.metadata import (
     WrongLayout,
     WrongState,
 )
-from replica.metadata.objects.writer import new_object
-from replica.metadata.storage import database
-from replica.metadata.storage.audit import latest_records
-from replica.metadata.storage.transaction import OPERATIONS_MAX
-from replica.metadata.transfer.exporter import origin_of
+from synod.metadata.objects.writer import new_object
+from synod.metadata.storage import database
+from synod.metadata.storage.audit import latest_records
+from synod.metadata.storage.transaction import OPERATIONS_MAX
+from synod.metadata.transfer.exporter import origin_of
 
 from .calls import RUN_CALLS, TTL_S, WRITES, enter_and_leave
 

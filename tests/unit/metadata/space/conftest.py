@@ -1,8 +1,8 @@
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
 
 
 @pytest.fixture(autouse=True)

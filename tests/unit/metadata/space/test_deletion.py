@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from replica.metadata import InvalidValue, NotFound, Referenced, WrongState
-from replica.metadata.mlflow.store import MlflowStore
+from synod.metadata import InvalidValue, NotFound, Referenced, WrongState
+from synod.metadata.mlflow.store import MlflowStore
 from tests.support.space import contents, fetch, log_model, share, train
 
 pytestmark = pytest.mark.heavy
@@ -147,7 +147,7 @@ async def test_the_files_of_a_matching_directory_are_one_checkpoint(md, pattern)
 async def test_the_last_checkpoint_stays_although_its_host_has_a_slow_clock(md, root, monkeypatch):
     async with md.execution("synod.run") as run:
         await run.log_artifact(b"old", "last.pt")
-        monkeypatch.setattr("replica.metadata.objects.writer.now_ms", lambda: 1000)
+        monkeypatch.setattr("synod.metadata.objects.writer.now_ms", lambda: 1000)
         await run.log_artifact(b"new", "last.pt", keep=1)
     assert b"new" in contents(root)
 

@@ -6,8 +6,8 @@ import pytest
 
 from replica.client import StorageFull
 from replica.kv.batches import only_removes
-from replica.metadata import AsyncMetadata
-from replica.metadata.mlflow.store import MlflowStore
+from synod.metadata import AsyncMetadata
+from synod.metadata.mlflow.store import MlflowStore
 from tests.support.space import contents, train
 
 

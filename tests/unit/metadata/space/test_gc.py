@@ -6,15 +6,15 @@ import shutil
 import pytest
 
 from replica.client import connect_async
-from replica.datasets.content import upload
-from replica.datasets.content.storage.sources import local_path
 from replica.files.atomic_files import AtomicFile
-from replica.metadata import AsyncMetadata, InvalidValue, WrongState
-from replica.metadata.check import check
-from replica.metadata.model import now_ms
-from replica.metadata.space import gc
-from replica.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
-from replica.metadata.storage.file_storage import StoredDirectory
+from synod.datasets.content import upload
+from synod.datasets.content.storage.sources import local_path
+from synod.metadata import AsyncMetadata, InvalidValue, WrongState
+from synod.metadata.check import check
+from synod.metadata.model import now_ms
+from synod.metadata.space import gc
+from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
+from synod.metadata.storage.file_storage import StoredDirectory
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
 from tests.support.sweeps import sweep
 

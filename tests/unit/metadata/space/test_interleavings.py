@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from replica.metadata import AsyncMetadata, NotFound, PartlyDeleted, Referenced, WrongState
-from replica.metadata.check import check
-from replica.metadata.mlflow.store import MlflowStore
+from synod.metadata import AsyncMetadata, NotFound, PartlyDeleted, Referenced, WrongState
+from synod.metadata.check import check
+from synod.metadata.mlflow.store import MlflowStore
 from tests.support.space import contents, fetch, share, train
 
 pytestmark = pytest.mark.heavy

@@ -8,16 +8,16 @@ import pytest
 
 import synod
 from replica.client import Unavailable
-from replica.metadata import RunLost, fluent
-from replica.metadata.attempts import resume
-from replica.metadata.attempts.resume import resume_run
-from replica.metadata.attempts.starter import AttemptStarter
-from replica.metadata.lifecycle.records import Attempt, Header, Launch
-from replica.metadata.metrics.truncation import PointTruncator
-from replica.metadata.model import now_ms
-from replica.metadata.tracking.processes import owner
-from replica.metadata.tracking.upload.recovery import spooled_runs
-from replica.metadata.tracking.upload.uploader import Uploader
+from synod.metadata import RunLost, fluent
+from synod.metadata.attempts import resume
+from synod.metadata.attempts.resume import resume_run
+from synod.metadata.attempts.starter import AttemptStarter
+from synod.metadata.lifecycle.records import Attempt, Header, Launch
+from synod.metadata.metrics.truncation import PointTruncator
+from synod.metadata.model import now_ms
+from synod.metadata.tracking.processes import owner
+from synod.metadata.tracking.upload.recovery import spooled_runs
+from synod.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
 
 from .test_attempts import by_attempt, log_steps, pairs, read_state
@@ -198,7 +198,7 @@ def test_a_resume_reports_progress_while_it_removes_points(job):
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("once", [True, False], ids=["answer lost", "process dies"])
 async def test_a_resume_that_fails_at_any_request_is_finished_by_the_next(monkeypatch, once):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     for request in count(1):
         async with synod.connect_async("memory:") as store:
             md, flaky = synod.AsyncMetadata(store), Flaky(store, request, before=False, once=once)

@@ -11,12 +11,12 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md.attempts import attempts
-from replica.metadata import InvalidValue, NotFound, WrongState, fluent
-from replica.metadata.attempts import notes as attempt_notes
-from replica.metadata.check import check
-from replica.metadata.model import now_ms
-from replica.metadata.tracking.recorder import Recorder
+from synod.cli.md.attempts import attempts
+from synod.metadata import InvalidValue, NotFound, WrongState, fluent
+from synod.metadata.attempts import notes as attempt_notes
+from synod.metadata.check import check
+from synod.metadata.model import now_ms
+from synod.metadata.tracking.recorder import Recorder
 from tests.unit.metadata.flaky import Flaky
 
 from .test_media import log_shade, shades
@@ -239,7 +239,7 @@ def test_default_steps_of_media_follow_an_attempt_that_arrives_late(job, monkeyp
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("once", [True, False], ids=["answer lost", "process dies"])
 async def test_a_late_sync_that_fails_at_any_request_is_finished_by_the_next(job, monkeypatch, tmp_path, once):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
 
     def train():
         for number, step in enumerate([None, 1, None]):

@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md.group import md as md_command
-from replica.metadata.tracking.artifacts.files import StorageUnreachable
+from synod.cli.md.group import md as md_command
+from synod.metadata.tracking.artifacts.files import StorageUnreachable
 from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
@@ -231,7 +231,7 @@ def test_an_outage_of_the_storage_does_not_drop_a_best_that_was_validated_later(
         raise StorageUnreachable("down")
 
     with job.start() as run, monkeypatch.context() as outage:
-        outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+        outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for epoch, loss in enumerate(LOSSES):
             run.log({"train": epoch}, step=epoch)
             save(run, epoch, **BEST, background=True)
@@ -249,7 +249,7 @@ def test_a_save_that_does_not_repeat_keep_best_spares_the_best(job, save, monkey
     run = job.start(step=0)
     with monkeypatch.context() as outage:
         if way == "outage":
-            outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+            outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for epoch, loss in enumerate((*LOSSES, 0.8)):
             if way == "requeued" and epoch == 3:
                 run.finish(PREEMPTED)

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 import synod
-from replica.console.artifacts.root import ArtifactRoot
-from replica.console.artifacts.tree import FileTree, Mount
-from replica.metadata.assets.file_tree import to_layer
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import now_ms
-from replica.metadata.tracking import recorder
-from replica.metadata.tracking.upload import flusher, late_models, uploader
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
-from replica.metadata.transfer.exporter import export
-from replica.metadata.transfer.importer import import_records
+from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.tree import FileTree, Mount
+from synod.metadata.assets.file_tree import to_layer
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.model import now_ms
+from synod.metadata.tracking import recorder
+from synod.metadata.tracking.upload import flusher, late_models, uploader
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata.transfer.exporter import export
+from synod.metadata.transfer.importer import import_records
 from tests.support.trainings import TIMEOUT_S
 from tests.unit.metadata.maintenance.test_restore import call
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures

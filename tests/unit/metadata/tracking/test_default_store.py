@@ -6,7 +6,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from replica.cli.local_store import with_local_default
+from synod.cli.local_store import with_local_default
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 
 

@@ -10,11 +10,11 @@ import pytest
 
 import synod
 from replica.client.errors import Unavailable
-from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.tracking.artifacts import file_queue, files
-from replica.metadata.tracking.artifacts.file_queue import FileQueue
-from replica.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed, fetch_files
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.tracking.artifacts import file_queue, files
+from synod.metadata.tracking.artifacts.file_queue import FileQueue
+from synod.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed, fetch_files
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.file_names import contents, make
 from tests.support.trainings import TIMEOUT_S
 

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 import pytest
 
 import synod
-from replica.metadata.objects.params import flatten
-from replica.metadata.tracking import recorder
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata.objects.params import flatten
+from synod.metadata.tracking import recorder
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import stop_local_replica
 

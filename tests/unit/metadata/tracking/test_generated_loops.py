@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from replica.metadata.scores.intervals import INTERVALS_PROPERTY
-from replica.metadata.scores.readings import READINGS_PROPERTY, choose_metrics, readings_of
-from replica.metadata.scores.stray_values import is_borrowed
-from replica.metadata.space.checkpoints import best_candidates
-from replica.metadata.tracking.saved_versions import SavedVersions
-from replica.metadata.tracking.spooling.records import Checkpoint, LoggedFile, model_with_later_values
+from synod.metadata.scores.intervals import INTERVALS_PROPERTY
+from synod.metadata.scores.readings import READINGS_PROPERTY, choose_metrics, readings_of
+from synod.metadata.scores.stray_values import is_borrowed
+from synod.metadata.space.checkpoints import best_candidates
+from synod.metadata.tracking.saved_versions import SavedVersions
+from synod.metadata.tracking.spooling.records import Checkpoint, LoggedFile, model_with_later_values
 from tests.support.generated_loops import LOOPS
 from tests.support.loop_shapes import RETENTION, best_epoch
 

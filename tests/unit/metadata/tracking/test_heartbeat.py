@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replica.client.errors import Closed, LeaseUnknown, Unavailable
-from replica.metadata import RunLost
-from replica.metadata.tracking.processes import heartbeat
+from synod.metadata import RunLost
+from synod.metadata.tracking.processes import heartbeat
 
 TTL_S = 0.03
 

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 import synod
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.objects.params import flatten
-from replica.metadata.tracking.links import run_url
+from synod.metadata.lifecycle.records import Header
+from synod.metadata.objects.params import flatten
+from synod.metadata.tracking.links import run_url
 
 
 def test_tags_of_any_type_become_text(md, caplog):

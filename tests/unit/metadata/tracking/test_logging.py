@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.objects.params import flatten
-from replica.metadata.tracking.artifacts import progress
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.capture.provenance import command_line
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
+from synod.metadata.objects.params import flatten
+from synod.metadata.tracking.artifacts import progress
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.capture.provenance import command_line
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 
 # ruff: noqa: PT012
 

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from replica.metadata.scores.later_values import MOVED_MAX
-from replica.metadata.tracking.artifacts.files import StorageUnreachable
+from synod.metadata.scores.later_values import MOVED_MAX
+from synod.metadata.tracking.artifacts.files import StorageUnreachable
 from tests.support import loop_shapes
 from tests.support.generated_loops import LOOPS
 from tests.support.loop_shapes import (
@@ -144,7 +144,7 @@ def test_an_outage_of_the_storage_drops_the_best_of_neither_reading(job, save, m
         raise StorageUnreachable("down")
 
     with job.start() as run, monkeypatch.context() as outage:
-        outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+        outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for trial, loss in enumerate((0.9, float("nan"), 0.2, 0.5, 0.6)):
             run.log({"val": loss}, step=0)
             save(run, trial, **BEST, background=True)
@@ -245,7 +245,7 @@ def test_validating_every_third_epoch_and_saving_every_second_keeps_the_best_val
     losses = {3: 0.1, 6: 0.4, 9: 0.2, 12: 0.5, 15: 0.3}  # the best weights were never saved
     with job.start(step=0, offline=way == "spool") as run, monkeypatch.context() as outage:
         if way == "outage":
-            outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+            outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for epoch in range(1, 17):
             run.log({"train": epoch}, step=epoch)
             for action in ("save", "val") if saves_first else ("val", "save"):

@@ -12,11 +12,11 @@ import pytest
 
 import synod
 from replica.client.errors import Unavailable
-from replica.metadata.assets.media_names import MediaName, parse_media_name
-from replica.metadata.attempts import media
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.tracking.artifacts.media import MediaEncoder
-from replica.metadata.tracking.upload.recovery import spooled_runs
+from synod.metadata.assets.media_names import MediaName, parse_media_name
+from synod.metadata.attempts import media
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.tracking.artifacts.media import MediaEncoder
+from synod.metadata.tracking.upload.recovery import spooled_runs
 from tests.unit.metadata.tracking import test_file_uploads, test_requeue
 from tests.unit.metadata.tracking.test_file_uploads import sync
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED

@@ -6,10 +6,10 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
-from replica.metadata import StaleRevision
-from replica.metadata.metrics.summaries import SummaryStore
-from replica.metadata.query import suggestions
+from synod.cli import main
+from synod.metadata import StaleRevision
+from synod.metadata.metrics.summaries import SummaryStore
+from synod.metadata.query import suggestions
 
 pytestmark = pytest.mark.heavy
 

@@ -13,7 +13,7 @@ import pytest
 
 import synod
 from replica.client import Store
-from replica.metadata.assets.media_names import parse_media_name
+from synod.metadata.assets.media_names import parse_media_name
 from tests.support.trainings import TIMEOUT_S
 from tests.unit.metadata.tracking.test_best_checkpoint import command, save, where  # noqa: F401 - a fixture
 from tests.unit.metadata.tracking.test_requeue import job, local_store  # noqa: F401 - fixtures

@@ -9,11 +9,11 @@ import threading
 import pytest
 
 import synod
-from replica.metadata.backup import api as backups
-from replica.metadata.tracking.capture import output_text
-from replica.metadata.tracking.capture.logs import LogReader, _lines_after
-from replica.metadata.tracking.capture.output_text import OutputText
-from replica.metadata.tracking.capture.redaction import TextMask
+from synod.metadata.backup import api as backups
+from synod.metadata.tracking.capture import output_text
+from synod.metadata.tracking.capture.logs import LogReader, _lines_after
+from synod.metadata.tracking.capture.output_text import OutputText
+from synod.metadata.tracking.capture.redaction import TextMask
 
 KEY = "hf_" + "a1" * 17
 
@@ -85,7 +85,7 @@ async def test_a_fork_waits_for_the_periodic_flush(md, monkeypatch):
                     entered.set()
                     forked.wait(0.2)
 
-    monkeypatch.setattr("replica.metadata.tracking.capture.output_capture.SAVE_EVERY_S", 0.01)
+    monkeypatch.setattr("synod.metadata.tracking.capture.output_capture.SAVE_EVERY_S", 0.01)
     monkeypatch.setattr(sys, "stdout", SlowStream())
     async with md.execution("synod.run", capture_output=True):
         await asyncio.to_thread(entered.wait)

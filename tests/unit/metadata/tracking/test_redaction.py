@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import synod
-from replica.metadata.tracking.capture.redaction import redact
-from replica.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.capture.redaction import redact
+from synod.metadata.tracking.recorder import validate_params
 
 pytestmark = pytest.mark.heavy
 

@@ -8,10 +8,10 @@ import pandas as pd
 import pytest
 
 import synod
-from replica.metadata.attempts import creation
-from replica.metadata.errors import InvalidValue, NotFound, WrongState
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.space.executor import PlanExecutor
+from synod.metadata.attempts import creation
+from synod.metadata.errors import InvalidValue, NotFound, WrongState
+from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.space.executor import PlanExecutor
 from tests.unit.metadata.maintenance.test_restore import call
 from tests.unit.metadata.tracking.test_best_checkpoint import command, where
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures

@@ -13,18 +13,18 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import synod
-from replica.cli.md import space
-from replica.cli.md.tracking import sync
-from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
-from replica.metadata.attempts import starter as attempts
-from replica.metadata.check import check
-from replica.metadata.errors import AttemptNotStarted
-from replica.metadata.model import DELETED_PROPERTY, now_ms
-from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.processes import owner, ranks, worker
-from replica.metadata.tracking.processes.launch import detect_launch
-from replica.metadata.tracking.spooling.spool import Liveness, Log
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.cli.md import space
+from synod.cli.md.tracking import sync
+from synod.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
+from synod.metadata.attempts import starter as attempts
+from synod.metadata.check import check
+from synod.metadata.errors import AttemptNotStarted
+from synod.metadata.model import DELETED_PROPERTY, now_ms
+from synod.metadata.storage.keys import Keys
+from synod.metadata.tracking.processes import owner, ranks, worker
+from synod.metadata.tracking.processes.launch import detect_launch
+from synod.metadata.tracking.spooling.spool import Liveness, Log
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import TIMEOUT_S, stop_local_replica
 from tests.unit.metadata.flaky import Flaky
@@ -354,7 +354,7 @@ def test_an_outage_delays_one_input_and_only_its_inputs_are_reported(job, caplog
     with job.start() as run:
         with monkeypatch.context() as outage:
             resolve = AsyncMock(side_effect=TimeoutError)
-            outage.setattr("replica.metadata.assets.references.Resolver.resolve", resolve)
+            outage.setattr("synod.metadata.assets.references.Resolver.resolve", resolve)
             for _ in range(3):
                 run.log_input("iris")
         run.flush()
@@ -670,7 +670,7 @@ def test_an_attempt_that_may_live_on_another_host_is_uploaded_first_and_kept(job
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("once", [True, False], ids=["answer lost", "process dies"])
 async def test_a_sync_that_fails_at_any_request_is_finished_by_the_next(job, home, tmp_path, monkeypatch, once):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
 
     def train():
         for step in (0, 1):

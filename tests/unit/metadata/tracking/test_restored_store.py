@@ -9,16 +9,16 @@ from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main
 from replica.client.errors import WrongCluster
-from replica.metadata import AsyncMetadata
-from replica.metadata.attempts.rollback import PREVIOUS_ID_TAG
-from replica.metadata.check import check
-from replica.metadata.storage import artifact_root
-from replica.metadata.tracking.spooling import spool
-from replica.metadata.tracking.spooling.records import Input
-from replica.metadata.tracking.upload.losses import GAP_TAG
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.cli import main
+from synod.metadata import AsyncMetadata
+from synod.metadata.attempts.rollback import PREVIOUS_ID_TAG
+from synod.metadata.check import check
+from synod.metadata.storage import artifact_root
+from synod.metadata.tracking.spooling import spool
+from synod.metadata.tracking.spooling.records import Input
+from synod.metadata.tracking.upload.losses import GAP_TAG
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.integration.console.support import served
 from tests.support.releases import released_sources, run_cli, with_each_older_client
 from tests.support.restores import restorable_store

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 import synod
-from replica.metadata import AsyncMetadata, RunLost, WrongState
-from replica.metadata.lifecycle import trash
-from replica.metadata.lifecycle.states import reclaim_run
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.model import DELETED_PROPERTY, is_deleted
-from replica.metadata.storage.keys import Keys
+from synod.metadata import AsyncMetadata, RunLost, WrongState
+from synod.metadata.lifecycle import trash
+from synod.metadata.lifecycle.states import reclaim_run
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.model import DELETED_PROPERTY, is_deleted
+from synod.metadata.storage.keys import Keys
 from tests.unit.metadata.space.test_interleavings import Interleaved
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
@@ -131,8 +131,8 @@ def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab,
 def test_gc_spares_a_run_that_was_resumed_without_a_record_of_the_attempt(lab, monkeypatch, is_deleted_first):
     """As by ``md.resume`` of 0.4.0, which also leaves the mark."""
     (failed := lab.start(key=None)).finish(PREEMPTED)
-    monkeypatch.setattr("replica.metadata.attempts.starter.AttemptStarter._put", lambda *_: None)
-    monkeypatch.setattr("replica.metadata.attempts.resume.revive", lambda _, __, run, ___: asyncio.sleep(0, run))
+    monkeypatch.setattr("synod.metadata.attempts.starter.AttemptStarter._put", lambda *_: None)
+    monkeypatch.setattr("synod.metadata.attempts.resume.revive", lambda _, __, run, ___: asyncio.sleep(0, run))
     if is_deleted_first:
         delete(lab, "run")
     with lab.md.resume(failed.id, step=0):

@@ -19,19 +19,19 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import synod
-from replica.cli import main
 from replica.client.port import PortOptions, open_port
 from replica.client.session.connection import Connection
 from replica.files.file_locks import best_effort_lock
-from replica.metadata.lifecycle.records import Begin, End, Header
-from replica.metadata.tracking import local
-from replica.metadata.tracking.spooling.records import Points
-from replica.metadata.tracking.spooling.spool import LogWriter
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from replica.node.process.preflight import warn_of_shared_file_system
 from replica.ownership import mounts, process
 from replica.ownership.directory_lock import DirectoryLock, DirectoryOwned
 from replica.ownership.process import Kernel, Liveness, ProcessRecord
+from synod.cli import main
+from synod.metadata.lifecycle.records import Begin, End, Header
+from synod.metadata.tracking import local
+from synod.metadata.tracking.spooling.records import Points
+from synod.metadata.tracking.spooling.spool import LogWriter
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 
 pytestmark = [pytest.mark.heavy, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from replica.client import SynodError, connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.lifecycle.records import (
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.lifecycle.records import (
     FORMATS,
     MEDIA_FORMAT,
     READINGS_FORMAT,
@@ -23,11 +23,11 @@ from replica.metadata.lifecycle.records import (
     Header,
     OutputSpec,
 )
-from replica.metadata.metrics.chunks import pack_chunks
-from replica.metadata.tracking.spooling import spool
-from replica.metadata.tracking.spooling.records import Cursor, Params, Points, Tags
-from replica.metadata.tracking.spooling.spool import Log, LogWriter
-from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
+from synod.metadata.metrics.chunks import pack_chunks
+from synod.metadata.tracking.spooling import spool
+from synod.metadata.tracking.spooling.records import Cursor, Params, Points, Tags
+from synod.metadata.tracking.spooling.spool import Log, LogWriter
+from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.unit.metadata.flaky import Flaky
 
 HEADER = Header(
@@ -88,7 +88,7 @@ def test_a_log_that_is_cut_or_corrupted_anywhere_yields_only_what_was_written(tm
 def test_a_full_spool_drops_and_counts_points_but_keeps_the_result(lab, monkeypatch, caplog):
     monkeypatch.setattr(spool, "SEGMENT_BYTES", 300)
     monkeypatch.setattr(spool, "DISK_BYTES_MAX", 900)
-    monkeypatch.setattr("replica.metadata.tracking.processes.owner.UPLOAD_EVERY_S", 600)
+    monkeypatch.setattr("synod.metadata.tracking.processes.owner.UPLOAD_EVERY_S", 600)
     with lab.execution("Train") as run:
         for step in range(100):
             run.log(step, {"loss": 1.0})
@@ -136,7 +136,7 @@ class FlakyWrites(Flaky):
 async def test_an_upload_that_dies_at_any_write_shows_all_outputs_or_none_and_is_finished_by_the_next(
     tmp_path, monkeypatch, before, outputs
 ):
-    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("synod.metadata.storage.database.PAUSE_MAX_S", 0.0)
     async with connect_async("memory:") as store:
         for step in range(1, 100):
             prefix = f"p{step}/"
@@ -207,7 +207,7 @@ async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_
         md = AsyncMetadata(store)
         await store.put(md.keys.layout, b"2")
         with monkeypatch.context() as patch:
-            patch.setattr("replica.metadata.metrics.appender.pack_chunks", interrupted)
+            patch.setattr("synod.metadata.metrics.appender.pack_chunks", interrupted)
             await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
         await md.upgrade()  # the rest of the batch becomes a row
         (cut,) = spooled_runs([tmp_path / "cut"])

@@ -6,8 +6,8 @@ from decimal import Decimal
 import numpy as np
 import pytest
 
-from replica.metadata import InvalidValue, WrongState
-from replica.metadata.tracking.capture import system_metrics
+from synod.metadata import InvalidValue, WrongState
+from synod.metadata.tracking.capture import system_metrics
 from tests.support.trainings import wait_until
 
 pytestmark = pytest.mark.heavy

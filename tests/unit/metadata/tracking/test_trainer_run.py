@@ -11,12 +11,12 @@ import numpy as np
 import pytest
 
 import synod
-from replica.integrations import folds, trainer_run
-from replica.integrations.trainer_run import RunOptions, TrainerRun
-from replica.metadata import RunLost, WrongState
-from replica.metadata.tracking import recorder
-from replica.metadata.tracking.processes import owner
-from replica.metadata.tracking.upload import flusher
+from synod.integrations import folds, trainer_run
+from synod.integrations.trainer_run import RunOptions, TrainerRun
+from synod.metadata import RunLost, WrongState
+from synod.metadata.tracking import recorder
+from synod.metadata.tracking.processes import owner
+from synod.metadata.tracking.upload import flusher
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.heavy

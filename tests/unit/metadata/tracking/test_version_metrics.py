@@ -6,13 +6,13 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md.group import md as md_command
-from replica.metadata import fluent
-from replica.metadata.errors import InvalidValue
-from replica.metadata.model import now_ms
-from replica.metadata.tracking import recorder
-from replica.metadata.tracking.artifacts.files import StorageUnreachable
-from replica.metadata.tracking.upload.late_models import OutputRegistrar
+from synod.cli.md.group import md as md_command
+from synod.metadata import fluent
+from synod.metadata.errors import InvalidValue
+from synod.metadata.model import now_ms
+from synod.metadata.tracking import recorder
+from synod.metadata.tracking.artifacts.files import StorageUnreachable
+from synod.metadata.tracking.upload.late_models import OutputRegistrar
 from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
@@ -117,7 +117,7 @@ def test_an_outage_of_the_storage_does_not_drop_the_best(job, weights, monkeypat
         raise StorageUnreachable("down")
 
     with job.start() as run, monkeypatch.context() as outage:
-        outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+        outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for step, loss in enumerate(LOSSES):
             run.log({"loss": loss})
             run.log_model(weights, "net", keep=1, keep_best={"loss": "min"}, best=not step, background=True)

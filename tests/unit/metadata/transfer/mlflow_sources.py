@@ -7,12 +7,12 @@ from contextlib import closing
 from pathlib import Path
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer import export, import_records
-from replica.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.traces.store import open_traces
+from synod.metadata.transfer import export, import_records
+from synod.metadata.transfer.from_mlflow import read_mlflow
 from tests.support.traces import read_traces as read_whole_traces
 
 WRITTEN = Path(__file__).parent / "written"

@@ -3,11 +3,11 @@
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.metadata import AsyncMetadata, Metadata
-from replica.metadata.check import check
-from replica.metadata.model import DELETED_PROPERTY
-from replica.metadata.transfer import export, import_records
+from synod.cli import main
+from synod.metadata import AsyncMetadata, Metadata
+from synod.metadata.check import check
+from synod.metadata.model import DELETED_PROPERTY
+from synod.metadata.transfer import export, import_records
 
 pytestmark = pytest.mark.heavy
 

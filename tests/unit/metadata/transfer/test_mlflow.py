@@ -10,12 +10,12 @@ from contextlib import closing
 import pytest
 
 from replica.client.errors import Unavailable
-from replica.metadata import AsyncMetadata
-from replica.metadata.mlflow import MlflowError, MlflowStore
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.transfer import TransferFileError, import_records
-from replica.metadata.transfer.from_mlflow import read_mlflow
-from replica.metadata.transfer.records import AliasRecord, EdgeRecord, Header, ObjectRecord, PointsRecord, TypeRecord
+from synod.metadata import AsyncMetadata
+from synod.metadata.mlflow import MlflowError, MlflowStore
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.transfer import TransferFileError, import_records
+from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.records import AliasRecord, EdgeRecord, Header, ObjectRecord, PointsRecord, TypeRecord
 from tests.unit.metadata.transfer.mlflow_sources import (
     CHILD,
     FIRST,

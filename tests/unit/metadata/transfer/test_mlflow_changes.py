@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from replica.client.errors import Unavailable
-from replica.metadata.transfer.mlflow.source import SourceDatabase
+from synod.metadata.transfer.mlflow.source import SourceDatabase
 from tests.unit.metadata.transfer.mlflow_sources import (
     CHILD,
     FIRST,

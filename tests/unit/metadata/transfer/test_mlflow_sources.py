@@ -9,12 +9,12 @@ from urllib.parse import quote
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
-from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.metadata.transfer import TransferFileError
-from replica.metadata.transfer.from_mlflow import read_mlflow
-from replica.metadata.transfer.mlflow.job import ImportJob
-from replica.metadata.transfer.mlflow.schema import LOOKUP_COLUMNS
+from synod.cli import main
+from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.transfer import TransferFileError
+from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.mlflow.job import ImportJob
+from synod.metadata.transfer.mlflow.schema import LOOKUP_COLUMNS
 from tests.unit.metadata.transfer.mlflow_sources import (
     FIRST,
     MODEL,

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from replica.metadata import AsyncMetadata
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.transfer import TransferFileError
+from synod.metadata import AsyncMetadata
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.transfer import TransferFileError
 from tests.unit.metadata.transfer.mlflow_sources import (
     MORE,
     TRACES,

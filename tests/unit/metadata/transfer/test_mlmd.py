@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.transfer import TransferFileError, import_records
-from replica.metadata.transfer.from_mlmd import read_mlmd
-from replica.metadata.transfer.records import FormerOrigins, Header, ObjectRecord, PointsRecord, TypeRecord
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.transfer import TransferFileError, import_records
+from synod.metadata.transfer.from_mlmd import read_mlmd
+from synod.metadata.transfer.records import FormerOrigins, Header, ObjectRecord, PointsRecord, TypeRecord
 
 # Values as ml-metadata stores them: a packed message, and the struct {"a": 1, "b": inf}.
 PROTO = "Cix0eXBlLmdvb2dsZWFwaXMuY29tL21sX21ldGFkYXRhLkFydGlmYWN0VHlwZRIHEgVpbm5lcg=="

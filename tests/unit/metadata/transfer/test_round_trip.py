@@ -5,9 +5,9 @@ import math
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
 
 
 @pytest.fixture

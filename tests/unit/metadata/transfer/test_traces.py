@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer import export, import_records, read_lines, write_lines
-from replica.metadata.transfer.parquet import read_parquet, write_parquet
+from synod.metadata import AsyncMetadata
+from synod.metadata.traces.store import open_traces
+from synod.metadata.transfer import export, import_records, read_lines, write_lines
+from synod.metadata.transfer.parquet import read_parquet, write_parquet
 from tests.unit.metadata.transfer.mlflow_sources import (
     FIRST,
     MORE,
@@ -75,7 +75,7 @@ async def test_the_files_of_a_trace_in_a_directory_are_imported_when_they_appear
 
 @pytest.mark.parametrize("parquet", [False, True])
 async def test_an_export_carries_whole_traces_and_repairs_lost_spans(store, tmp_path, monkeypatch, parquet):
-    monkeypatch.setattr("replica.metadata.transfer.traces.PART_CHARACTERS", 3)
+    monkeypatch.setattr("synod.metadata.transfer.traces.PART_CHARACTERS", 3)
     await bring(store, database(tmp_path / "db", MORE + TRACES))
     before, path = await read_traces(store.metadata), tmp_path / "export"
     if parquet:
@@ -107,7 +107,7 @@ async def test_one_unfit_upload_stops_neither_an_export_nor_its_import(store, tm
     (uploads / name).write_bytes(bytes(size))
     (uploads / "notes").write_bytes(b"kept")
     before["tr-1"].files["notes"] = b"kept"
-    monkeypatch.setattr("replica.metadata.traces.files.TRACE_BYTES_MAX", 1000)
+    monkeypatch.setattr("synod.metadata.traces.files.TRACE_BYTES_MAX", 1000)
     problems, other = [], AsyncMetadata(store.metadata.store, prefix="other/")
     await import_records(other, [each async for each in export(store.metadata, on_problem=problems.append)])
     assert [name in str(each) for each in problems] == [True]
