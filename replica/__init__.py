@@ -1,12 +1,14 @@
 """Synod's store: a durable, replicated key-value store whose consensus protocol is a plug-in.
 
-Importing this package loads none of its subpackages. Applications use `synod`, which re-exports the client and the
-metadata store; protocol authors use `replica.consensus` and `replica.simulation`. Nothing here imports `bench` or
-`deploy`, which are built on it.
+Importing this package loads none of its subpackages. Applications use `synod`, which re-exports the client; protocol
+authors use `replica.consensus` and `replica.simulation`. Nothing here imports `synod`, `deploy` or `bench`, which are
+built on it.
 """
 
 import sys
+from typing import TYPE_CHECKING
 
+from replica import aliases
 from replica.aliases import AliasFinder
 
 __version__ = "0.9.0.dev0"
@@ -14,5 +16,10 @@ __version__ = "0.9.0.dev0"
 if sys.flags.optimize:
     from replica import unoptimized
 
-    sys.meta_path.insert(0, unoptimized.UnoptimizedFinder("replica", "bench", "deploy"))
+    sys.meta_path.insert(0, unoptimized.UnoptimizedFinder("synod", "replica", "bench", "deploy"))
 sys.meta_path.insert(0, AliasFinder())
+
+if not TYPE_CHECKING:  # a type checker would accept every misspelled name
+
+    def __getattr__(name: str) -> object:
+        return aliases.import_moved(__name__, name)

@@ -1,7 +1,7 @@
 """Optional dependencies: import guards whose errors give the command that installs what is missing.
 
     with extra("data"):
-        from synod.datasets.content.data import Data
+        import pyarrow
 
 The name ``synod`` on the package index belongs to another project, so no command asks the index for it: a checkout is
 named by its path, and any other installation gets the extra's requirements themselves.
@@ -49,7 +49,7 @@ def extra(name: str, *later: str) -> Iterator[None]:
         yield
     except ModuleNotFoundError as error:
         missing = error.name or ""
-        if isinstance(error, MissingExtra) or missing.partition(".")[0] in {"", "replica"}:
+        if isinstance(error, MissingExtra) or missing.partition(".")[0] in {"", "replica", "synod"}:
             raise
         raise missing_extra(missing, name) from None
 

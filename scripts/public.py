@@ -160,7 +160,7 @@ def documented_imports() -> list[str]:
 
 def documented_modules() -> list[str]:
     """Return the modules that a page names in backticks."""
-    named = {name for page in pages() for name in re.findall(r"`((?:replica|bench|deploy)(?:\.\w+)+)`", page)}
+    named = {name for page in pages() for name in re.findall(r"`((?:synod|replica|bench|deploy)(?:\.\w+)+)`", page)}
     return sorted(name for name in named if (ROOT / f"{name.replace('.', '/')}.py").is_file())
 
 

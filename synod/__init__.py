@@ -8,9 +8,10 @@
     synod.set_alias("classifier@production", 1)
     path = synod.download("classifier@production")
 
-This package only re-exports names of `replica`, and imports each when it is first used. The adapters for other
-libraries are in `synod.lightning`, `synod.transformers` and `synod.optuna`. The tools for data sets are in
-`synod.exploration`, `synod.detection`, `synod.repair` and `synod.inspection`.
+This module re-exports the client (`replica.client`) and the metadata store (`synod.metadata`), and imports each name
+when it is first used. The adapters for other libraries are in `synod.lightning`, `synod.transformers` and
+`synod.optuna`. The tools for data sets are in `synod.exploration`, `synod.detection`, `synod.repair` and
+`synod.inspection`.
 """
 
 from importlib import import_module

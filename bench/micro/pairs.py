@@ -73,7 +73,7 @@ class Side:
     def _synod(self, *arguments: str) -> None:
         environment = {**os.environ, "PYTHONPATH": str(self._tree)}
         subprocess.run(
-            python_command("-m", "replica.cli", *arguments, cwd=self._scratch),
+            python_command("-m", "replica.cli", *arguments, cwd=self._scratch),  # the path that every release has
             cwd=self._scratch,
             env=environment,
             check=True,
@@ -148,7 +148,7 @@ def main() -> None:
     parser.add_argument("--node", type=json.loads, default={}, help="JSON: fields of every replica's configuration")
     parser.add_argument("--folder", dest="directory", type=Path, default=Path(), help="data directory")
     options = parser.parse_args()
-    if not (options.other / "replica" / "cli").exists():
+    if not (options.other / "replica" / "node").exists():
         parser.error(f"{options.other} is not a source tree of Synod")
     with (
         tempfile.TemporaryDirectory(dir=options.directory.resolve(), prefix="pairs-") as directory,

@@ -162,7 +162,8 @@ def _dask_pool(address: str | None) -> Iterator[DaskPool | None]:
     from replica.system.dask_pool import DaskError, DaskPool
 
     try:
-        with nullcontext() if address is None else DaskPool(address, packages=("replica", "bench", "deploy")) as pool:
+        packages = ("synod", "replica", "bench", "deploy")
+        with nullcontext() if address is None else DaskPool(address, packages=packages) as pool:
             yield pool
     except DaskError as error:
         raise click.UsageError(printable(f"--scheduler: {error}")) from None  # status 1 would mean a failed run

@@ -6,7 +6,15 @@
     summary     writing the pages, and what to report about a backup
     retention   the names of scheduled backups, and the removal of old ones
     restore     one replica's data directory from a backup
-    complete    backups that also have the files of all metadata stores
 
-`replica.storage.snapshots.backup` is the file format.
+`replica.storage.snapshots.backup` is the file format. `synod.complete_backup` adds the files of the metadata stores.
 """
+
+from typing import TYPE_CHECKING
+
+from replica import aliases
+
+if not TYPE_CHECKING:  # a type checker would accept every misspelled name
+
+    def __getattr__(name: str) -> object:
+        return aliases.import_moved(__name__, name)

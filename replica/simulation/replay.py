@@ -144,7 +144,7 @@ def format_traceback(error: BaseException) -> str:
 
 def _is_framework(filename: str) -> bool:
     """Return True if the file belongs to the simulator, the driver, storage, a tool or the standard library."""
-    packages = (_HERE.parent / name for name in ("simulation", "driver", "storage", "cli"))
-    roots = (*packages, _HERE.parents[1] / "bench", _LIBRARY)
+    packages = ("replica/simulation", "replica/driver", "replica/storage", "synod/cli", "bench")
+    roots = (*(_HERE.parents[1] / name for name in packages), _LIBRARY)
     loader = filename.startswith("<frozen") or filename == registry.__file__
     return loader or any(root in Path(filename).parents for root in roots)

@@ -54,7 +54,9 @@ class DaskPool:
         plug_ins: Names or ``path.py:ATTRIBUTE`` references of the protocols and checkers that the tasks load.
     """
 
-    def __init__(self, address: str, *, packages: Sequence[str] = ("replica",), plug_ins: Sequence[str] = ()) -> None:
+    def __init__(
+        self, address: str, *, packages: Sequence[str] = ("synod", "replica"), plug_ins: Sequence[str] = ()
+    ) -> None:
         self._address = address
         self._expected = {"packages": packages, "plug_ins": plug_ins, "code": _describe_code(packages, plug_ins)}
         self._client: Any = None

@@ -224,9 +224,8 @@ def _check_base_path(settings: Settings, app: Starlette) -> None:
     first = settings.base.split("/")[:2]
     paths = [*(getattr(route, "path", "") for route in app.routes), *([TEAMS_PATH] if settings.teams else [])]
     if first == ["", "account"]:  # 0.5.0 accepts it, and only the account page is ambiguous
-        logging.getLogger("replica.console.app").warning(
-            "the account page needs a proxy that keeps the base path %s", settings.base
-        )
+        log = logging.getLogger("replica.console.app")
+        log.warning("the account page needs a proxy that keeps the base path %s", settings.base)
     elif settings.base and any(path.split("/")[:2] == first for path in paths):
         raise InvalidArgument(f"the base path cannot begin with /{first[1]}, which the console uses itself")
 

@@ -63,7 +63,9 @@ def test_a_checkout_that_is_run_in_place_is_found_by_its_children(monkeypatch):
 
 
 def test_no_module_starts_the_interpreter_by_itself():
-    sources = [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
+    sources = [
+        path for package in ("synod", "replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")
+    ]
     direct = {path.name for path in sources if re.search(r"[\[(,]\s*sys\.executable,", path.read_text())}
     # A Dask worker may lack Synod, so the code that is sent to it passes -P itself.
     assert '[sys.executable, "-P", ' in (PROJECT / "replica/system/dask_pool.py").read_text()

@@ -15,7 +15,7 @@ import msgspec
 
 from tests.last_release.changes import read_changes, redirect_errors
 from tests.support.peers import PEERS_DIRECTORY
-from tests.support.releases import PREVIOUS, extract_commit
+from tests.support.releases import PREVIOUS, extract_commit, with_current_paths
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -52,7 +52,9 @@ def build_tree(tree, changes):
     for name in PACKAGES:
         (tree / name).symlink_to(ROOT / name)
     (tree / ".peers").symlink_to(PEERS_DIRECTORY)
-    (tree / "sitecustomize.py").write_text(f"{(HERE / 'redirects.py').read_text()}\ninstall({changes.moved!r})\n")
+    # A module of a moved package is loaded under its new path.
+    moved = changes.moved | {with_current_paths(old): new for old, new in changes.moved.items()}
+    (tree / "sitecustomize.py").write_text(f"{(HERE / 'redirects.py').read_text()}\ninstall({moved!r})\n")
     (tree / "left_out.json").write_text(json.dumps([test for entry in changes.left_out for test in entry.tests]))
     shutil.copy(HERE / "plugin.py", tree / "last_release_plugin.py")
     (tree / "tests/last_release").mkdir(exist_ok=True)

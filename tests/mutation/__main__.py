@@ -66,7 +66,7 @@ class MutantResult(msgspec.Struct, frozen=True):
 def copy_tree(to: Path) -> None:
     """Copy and precompile the tree, since the test runs write no bytecode."""
     shutil.copy(ROOT / "pyproject.toml", to)
-    for name in ("replica", "tests"):
+    for name in ("synod", "replica", "tests"):
         shutil.copytree(ROOT / name, to / name, ignore=shutil.ignore_patterns("__pycache__"))
     compileall.compile_dir(to, quiet=2)
 

@@ -1,17 +1,19 @@
 """Print pytest's options that leave out those test modules of the last release which this checkout has unchanged.
 
 `.ci/run` runs the current tests and the release's on the same code, so such a module would run twice. It is a duplicate
-if it, its conftest files and all that they import from ``tests`` differ at most in comments and the marker ``heavy``.
-A module that may read the checkout's other files, such as the manual or a stored sample, is never a duplicate.
+if it, its conftest files and all that they import from ``tests`` differ at most in comments, the marker ``heavy``, the
+paths of moved packages, and the order of adjacent imports. A module that may read the checkout's other files, such as
+the manual or a stored sample, is never a duplicate.
 """
 
 import ast
 import re
 import tempfile
 from functools import cache
+from itertools import groupby
 from pathlib import Path
 
-from tests.support.releases import PREVIOUS, extract_commit
+from tests.support.releases import PREVIOUS, extract_commit, with_current_paths
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -45,10 +47,21 @@ class _HeavyMarkRemover(ast.NodeTransformer):
         return node if node.value.elts else None
 
 
+def _sort_imports(statements):
+    for are_imports, adjacent in groupby(statements, lambda each: isinstance(each, ast.Import | ast.ImportFrom)):
+        yield from sorted(adjacent, key=ast.dump if are_imports else lambda each: each.lineno)
+
+
+def _normalize(source):
+    tree = _HeavyMarkRemover().visit(ast.parse(with_current_paths(source)))
+    for node in ast.walk(tree):
+        if isinstance(getattr(node, "body", None), list):
+            node.body = list(_sort_imports(node.body))
+    return ast.dump(tree)
+
+
 def _is_same_code(released, current):
-    if released == current:
-        return True
-    return len({ast.dump(_HeavyMarkRemover().visit(ast.parse(source))) for source in (released, current)}) == 1
+    return released == current or _normalize(released) == _normalize(current)
 
 
 def _loaded_with(path, source):

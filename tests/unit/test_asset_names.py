@@ -48,6 +48,6 @@ def test_a_name_is_taken_apart(text, *, parts, renamed, part, series, is_version
 @pytest.mark.heavy
 def test_one_module_parses_the_names_of_versions_and_aliases():
     sources = [path for package in ("replica", "deploy", "bench", "synod") for path in (ROOT / package).rglob("*.py")]
-    sources += (ROOT / "replica").rglob("*.html")
+    sources += [path for package in ("replica", "synod") for path in (ROOT / package).rglob("*.html")]
     parsers = {path.relative_to(ROOT).as_posix() for path in sources if PARSER.search(path.read_text(encoding="utf-8"))}
     assert parsers - OTHER_SYNTAXES.keys() == {"replica/text/asset_names.py"}

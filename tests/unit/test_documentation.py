@@ -17,7 +17,7 @@ from tests.support.docs import split_session
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(
     page
-    for directory in (".", "bench", "deploy", "docs", "protos", "replica", "tests")
+    for directory in (".", "bench", "deploy", "docs", "protos", "replica", "synod", "tests")
     for page in (ROOT.glob("*.md") if directory == "." else (ROOT / directory).rglob("*.md"))
 )
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -117,7 +117,8 @@ def options(command):
 
 
 def module_error(module, words):
-    if module.partition(".")[0] not in {"bench", "deploy", "replica", "scripts", "tests"} or module.endswith("NAME"):
+    ours = {"bench", "deploy", "replica", "scripts", "synod", "tests"}
+    if module.partition(".")[0] not in ours or module.endswith("NAME"):
         return None
     try:
         found = importlib.util.find_spec(module)

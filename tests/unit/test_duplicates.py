@@ -38,6 +38,19 @@ def test_only_a_change_to_what_a_module_loads_makes_it_run_again(tmp_path, path,
     assert duplicates(tmp_path, RELEASE, RELEASE | {path: source}) == [Path(MODULE)] * is_duplicate
 
 
+@pytest.mark.parametrize(
+    ("current", "is_duplicate"),
+    [
+        (b"from replica.kv import a\nfrom synod.cli import b\npatch('synod.cli.LIMIT')", True),
+        (b"from replica.kv import a\nfrom synod.console import b\npatch('synod.cli.LIMIT')", False),
+        (b"from replica.kv import a\npatch('synod.cli.LIMIT')\nfrom synod.cli import b", False),
+    ],
+)
+def test_the_new_path_of_a_moved_package_is_no_change(tmp_path, current, is_duplicate):
+    released = b"from replica.cli import b\nfrom replica.kv import a\npatch('replica.cli.LIMIT')"
+    assert duplicates(tmp_path, {MODULE: released}, {MODULE: current}) == [Path(MODULE)] * is_duplicate
+
+
 def test_a_deleted_module_runs_again(tmp_path):
     assert duplicates(tmp_path, RELEASE, {path: RELEASE[path] for path in RELEASE.keys() - {MODULE}}) == []
 

@@ -84,7 +84,7 @@ def test_a_command_gives_the_advice_before_it_does_anything(arguments, module, n
 @pytest.mark.heavy
 def test_nothing_asks_the_package_index_for_synod():
     files = [*PROJECT.glob("*.md"), *(PROJECT / "docs").rglob("*.md")]
-    files += [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
+    files += [path for package in ("synod", "replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
     by_name = re.compile(r"""(?<!helm )install ['"]?synod(?![\w-])|(?<![\w/-])synod\[""")
     assert [str(path) for path in files if by_name.search(path.read_text())] == []
 

@@ -83,7 +83,7 @@ def imports_of(source: str) -> Iterator[tuple[int, str]]:
                 yield from ((node.lineno, alias.name) for alias in names)
             case ast.ImportFrom(module=module, level=0, names=names):
                 # `from replica import kv` imports a module, too: check the longer name.
-                if module in {"replica", "bench", "deploy"}:
+                if module in {"synod", "replica", "bench", "deploy"}:
                     yield from ((node.lineno, f"{module}.{alias.name}") for alias in names)
                 else:
                     yield node.lineno, module or ""
@@ -154,8 +154,9 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         )
         door += ("synod.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
-        modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
-        assert all(module.startswith(allowed + door) for module in modules), path
+        modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}
+        ours = {module for module in modules if module.partition(".")[0] in {"synod", "replica"}}
+        assert all(module.startswith(allowed + door) for module in ours), path
 
 
 def test_the_grpc_engine_imports_no_other_package():
@@ -164,7 +165,7 @@ def test_the_grpc_engine_imports_no_other_package():
     for path in sorted((ROOT / "replica/rpc").rglob("*.py")):
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}
         modules -= {"replica.text.addresses"}  # needs only the standard library
-        assert not any(module.partition(".")[0] in {"replica", "bench", "deploy"} for module in modules), path
+        assert not any(module.partition(".")[0] in {"synod", "replica", "bench", "deploy"} for module in modules), path
         assert path.name not in pure or not modules & IMPURE, path
 
 
@@ -212,7 +213,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
 @pytest.mark.parametrize(
     ("package", "absent"),
     [
-        ("replica", {"click", "grpc", "lmdb", "msgspec", "uvloop"}),
+        ("replica", {"click", "grpc", "lmdb", "msgspec", "synod", "uvloop"}),
         ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
         ("synod.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),

@@ -88,11 +88,11 @@ def test_a_missing_generated_file_is_reported(check_protos, tree):
 @pytest.mark.parametrize("package", ["replica.node", "synod.metadata", "deploy"])
 def test_objects_are_composed_and_not_built_from_chains_of_base_classes(package):
     """A class may specialize one class or interface of the project. Exception hierarchies are exempt."""
-    chains = {}
+    chains, ours = {}, ("synod.", "replica.", "deploy.")
     for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
         module = importlib.import_module(found.name)
         for name, cls in inspect.getmembers(module, inspect.isclass):
-            bases = [base.__name__ for base in cls.__mro__[1:] if base.__module__.startswith(("replica.", "deploy."))]
+            bases = [base.__name__ for base in cls.__mro__[1:] if base.__module__.startswith(ours)]
             if cls.__module__ == found.name and len(bases) > 1 and not issubclass(cls, BaseException):
                 chains[name] = bases
     assert chains == {}

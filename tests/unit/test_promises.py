@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.releases import with_current_paths
+
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC = runpy.run_path(str(ROOT / "scripts/public.py"))
 RELEASES = {path.name: json.loads(path.read_text()) for path in sorted((ROOT / "tests/formats").glob("public*.json"))}
@@ -128,11 +130,17 @@ def undocumented(names, pages):
     manual = "\n".join(pages)
     generated = set(re.findall(r"<!-- generate: api ([\w.]+)", manual))
     shown = set(re.findall(r"\w+", " ".join(re.findall(r"```.*?```|`[^`\n]+`", manual, re.DOTALL))))
+    released = {
+        with_current_paths(f"{package}:{name}")
+        for release in RELEASES.values()
+        for package, exported in release["names"].items()
+        for name in exported
+    }
     return [
         f"{package}.{name}"
         for package in sorted(names.keys() - generated)
         for name in names[package]
-        if name not in shown and not any(name in release["names"].get(package, ()) for release in RELEASES.values())
+        if name not in shown and f"{package}:{name}" not in released
     ]
 
 

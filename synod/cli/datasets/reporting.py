@@ -28,7 +28,7 @@ def table_errors(*, as_json: bool) -> Iterator[None]:
     except (ContentError, MissingExtra) as error:
         _fail_with(error, str(error), FAILED, as_json=as_json)
     except ModuleNotFoundError as error:
-        if error.name and error.name.partition(".")[0] == "replica":
+        if error.name and error.name.partition(".")[0] in {"replica", "synod"}:
             raise
         _fail_with(error, str(missing_extra(error.name or "", EXTRA)), FAILED, as_json=as_json)
     except (TextFileError, ValueError) as error:

@@ -282,6 +282,23 @@ def test_with_json_logs_a_fatal_error_is_json_too(configuration):
     assert last["exit_status"] == other.returncode
 
 
+def test_a_serving_replica_loads_only_its_command_from_the_upper_packages(configuration, tmp_path):
+    listing = tmp_path / "modules"
+    program = (
+        "import sys; from synod.cli import main; "
+        f"listing = open({str(listing)!r}, 'w', buffering=1); print(*sys.modules, file=listing); "
+        "sys.addaudithook(lambda event, details: event == 'import' and print(details[0], file=listing)); main()"
+    )
+    with (
+        serving("--config", configuration, "--bootstrap", program=(sys.executable, "-c", program)) as (_, fields),
+        connect(fields["client"], timeout_s=WAIT_TIMEOUT_S) as store,
+    ):
+        store.put("key", "value")
+    loaded = {".".join(name.split(".")[:2]) for name in listing.read_text().split()}
+    assert "replica.node" in loaded
+    assert {name for name in loaded if name.startswith(("synod.", "deploy", "bench"))} == {"synod.cli"}
+
+
 def test_a_wall_clock_jump_expires_no_lease_and_does_not_stop_the_replica(configuration, tmp_path):
     """Only the replica's process sees the jumps: its clock is offset by the seconds in a file."""
     offset = tmp_path / "offset"

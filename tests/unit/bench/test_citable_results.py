@@ -99,6 +99,13 @@ def test_an_edited_built_in_protocol_is_noticed_if_the_stored_run_has_that_diges
     assert invoke(RUN + "out").exit_code == 0
 
 
+def test_the_digests_cover_the_metadata_store_and_name_no_missing_directory():
+    assert {"synod/metadata/store.py", "synod/console/app.py"} <= source_digests.synod_modules().keys()
+    for simulated in (False, True):
+        directories = source_digests._synod_directories(simulated=simulated, gateway=True, metadata=True)
+        assert [each for each in directories if not (each / "__init__.py").is_file()] == []
+
+
 def test_the_digest_of_real_replicas_covers_the_wire_format(monkeypatch, tmp_path):
     monkeypatch.setattr(source_digests, "_ROOT", tmp_path)
     before = source_digests.synod_digest(simulated=False, gateway=False, metadata=False)

@@ -66,7 +66,7 @@ def test_only_errors_and_the_stored_objects_inherit_from_project_classes():
         if ".examples." not in found.name:
             for _, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
                 if cls.__module__ == found.name and not issubclass(cls, Exception | Object):
-                    assert not [base for base in cls.__mro__[1:] if base.__module__.startswith("replica.")], cls
+                    assert not any(base.__module__.startswith(("synod.", "replica.")) for base in cls.__mro__[1:]), cls
 
 
 PACKAGE = Path(synod.metadata.__file__).parent

@@ -53,7 +53,7 @@ def connector_class(name: str) -> type[FormatConnector]:
     try:
         found: type[FormatConnector] = getattr(importlib.import_module(f"{__package__}.{module}"), class_name)
     except ModuleNotFoundError as error:
-        if (error.name or "").startswith("replica"):
+        if (error.name or "").startswith(("replica", "synod")):
             raise
         raise MissingLibrary(f"reading tables requires {error.name}: {install_command('data')}") from None
     return found

@@ -92,7 +92,8 @@ def cheapen_start_and_exit(arguments):
 
     gc.set_threshold(IMPORT_GC_THRESHOLD)  # postpones the first collection: imports leave little garbage
     gc.callbacks.append(restore_thresholds)
-    is_command = any(word.startswith(("replica.", "bench.")) or word.endswith("bin/synod") for word in arguments)
+    packages = ("synod.", "replica.", "bench.")
+    is_command = any(word.startswith(packages) or word.endswith("bin/synod") for word in arguments)
     is_mlflow = "/.peers/mlflow" in sys.executable
     if is_command or is_mlflow or is_replica(arguments):  # other programs may be tests of what happens at exit
         atexit.register(gc.freeze)

@@ -1,0 +1,1 @@
+from synod.datasets.content.data import *

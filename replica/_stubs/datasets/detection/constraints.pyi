@@ -1,0 +1,1 @@
+from synod.datasets.detection.constraints import *

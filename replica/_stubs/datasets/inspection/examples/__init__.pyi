@@ -1,0 +1,1 @@
+from synod.datasets.inspection.examples import *

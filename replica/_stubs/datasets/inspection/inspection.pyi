@@ -1,0 +1,1 @@
+from synod.datasets.inspection.inspection import *

@@ -1,0 +1,1 @@
+from synod.metadata.objects import *

@@ -1,0 +1,4 @@
+from synod.metadata.storage.transaction import *
+from synod.metadata.storage.transaction import TransactionBuilder
+
+Unit = TransactionBuilder
