@@ -7,9 +7,12 @@
 .DELETE_ON_ERROR:
 SHELL := /bin/sh
 
-# The first interpreter on the PATH that is recent enough.
-PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
-	"$$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo "$$python" && break; done)
+# The first interpreter on the PATH that can install Synod. If none can, the first that is recent enough, for which the
+# installation then says what is missing.
+PYTHON ?= $(shell fallback=; for python in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
+	"$$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue; \
+	{ "$$python" -c 'import ensurepip' && "$$python" scripts/check_compiler.py; } 2>/dev/null && echo "$$python" && exit; \
+	fallback=$${fallback:-$$python}; done; echo "$$fallback")
 VENV ?= .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
@@ -233,7 +236,8 @@ clean: ## remove environments, caches and builds
 	rm -rf .peers .venv .venv-* "$(VENV)" "$(PROTOS_VENV)" build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# $(call environment,DIR,PYTHON): a virtual environment, or a clear message why there cannot be one.
+# $(call environment,DIR,PYTHON[,CHECK]): a virtual environment, or a clear message why there cannot be one. CHECK is a
+# script that its interpreter must pass. A refusal creates nothing, so the next attempt can choose another interpreter.
 define environment
 	@"$(2)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
 		echo "Synod needs Python 3.11 or later; none was found. Name one with: make PYTHON=/path/to/python3 ..." >&2; \
@@ -241,15 +245,13 @@ define environment
 	@"$(2)" -c 'import ensurepip, venv' 2>/dev/null || { \
 		echo "$(2) cannot create virtual environments; on Debian and Ubuntu: apt install python3-venv" >&2; \
 		exit 1; }
-	@[ -x "$(1)/bin/python" ] || { echo "Creating $(1)"; "$(2)" -m venv "$(1)"; }
+	@$(if $(3),"$(or $(wildcard $(1)/bin/python),$(2))" $(3))
+	@[ -x "$(1)/bin/python" ] || { echo "Creating $(1) with $(2)"; "$(2)" -m venv "$(1)"; }
 endef
 
 # replica/__init__.py has the version.
 $(VENV)/.stamp-%: pyproject.toml replica/__init__.py $(CONSTRAINTS)
-	$(call environment,$(VENV),$(PYTHON))
-	@[ "$$(uname -sm)" != "Linux aarch64" ] || command -v cc >/dev/null || { \
-		echo "hdrhistogram has no wheel for ARM64 Linux and needs a C compiler; on Debian and Ubuntu: apt install gcc python3-dev" >&2; \
-		exit 1; }
+	$(call environment,$(VENV),$(PYTHON),scripts/check_compiler.py)
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
 	@$(PIP_INSTALL) $(PIP_ARGS) --editable ".[$(EXTRAS_$*)]"
 	@touch $@

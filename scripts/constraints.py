@@ -1,6 +1,6 @@
 """Write the tested versions of all dependencies, as pip constraints: the newest that fit together.
 
-One file serves every platform and Python 3.11 to 3.14. It has names, versions and markers only, so it works with any
+One file serves every platform and Python 3.11 to 3.15. It has names, versions and markers only, so it works with any
 package index. The peers that come from PyPI have environments of their own, and so a file each.
 """
 
@@ -22,7 +22,7 @@ FROM_CONDA = ("torch", "torchvision", "numpy", "pillow")
 LAST_WITH_MACOS_WHEELS = {
     "cryptography": ("48.0.1", ["platform_machine == 'x86_64'"]),
     "gevent": ("25.5.1", ["python_version < '3.12'"]),
-    "google-re2": ("1.1.20251105", []),
+    "google-re2": ("1.1.20251105", ["python_version < '3.15'"]),
     "hdrhistogram": ("0.10.3", ["platform_machine == 'x86_64'", "python_version < '3.13'"]),
 }
 """By package, the last version with a wheel for macOS 13, and the conditions under which a Mac needs that version.

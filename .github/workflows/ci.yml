@@ -42,7 +42,7 @@ jobs:
       fail-fast: false
       matrix:
         target: [test, test-heavy]
-        python: ["3.11", "3.14"] # the oldest and the newest in pyproject.toml
+        python: ["3.11", "3.15"] # the oldest and the newest in pyproject.toml
     steps:
       - uses: actions/checkout@v7
         with:
@@ -87,7 +87,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"] # the oldest and the newest in pyproject.toml
+        python: ["3.11", "3.15"] # the oldest and the newest in pyproject.toml
     steps:
       - uses: actions/checkout@v7
         with:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import runpy
 import subprocess
 import sys
 import tomllib
@@ -14,17 +15,16 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parents[2]
 FILES = [ROOT / "constraints.txt", *sorted((ROOT / "scripts/peer-constraints").glob("*.txt"))]
 
-PYTHONS = ["3.11", "3.12", "3.13", "3.14"]
+PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
 PLATFORMS = {
     "x86_64-manylinux_2_28": {"sys_platform": "linux", "platform_machine": "x86_64"},
     "aarch64-manylinux_2_28": {"sys_platform": "linux", "platform_machine": "aarch64"},
     "x86_64-apple-darwin": {"sys_platform": "darwin", "platform_machine": "x86_64"},
     "aarch64-apple-darwin": {"sys_platform": "darwin", "platform_machine": "arm64"},
 }
-OLDEST_MACOS = "13.0"
+OLDEST_MACOS = dict.fromkeys(PYTHONS, "13.0") | {"3.15": "15.0"}  # google-re2 has no older wheel for Python 3.15
 
-HDRHISTOGRAM_IS_COMPILED = {"aarch64-manylinux_2_28": PYTHONS, "x86_64-apple-darwin": ["3.13", "3.14"]}
-"""Where no release of it has a wheel. The manual says so."""
+needs_compiler = runpy.run_path(ROOT / "scripts/check_compiler.py")["needs_compiler"]
 
 
 def read_pins(path):
@@ -66,8 +66,8 @@ def test_the_dependencies_of_the_demo_and_the_tests_have_wheels(platform, python
     command = [sys.executable, "-m", "uv", "pip", "compile", "pyproject.toml", "--constraints=constraints.txt"]
     command += [f"--extra={extra}" for extra in f"{demo},{tests}".split(",")]
     command += [f"--python-platform={platform}", f"--python-version={python}", "--only-binary=:all:", "--quiet"]
-    if python in HDRHISTOGRAM_IS_COMPILED.get(platform, ()):
+    if needs_compiler(*PLATFORMS[platform].values(), tuple(map(int, python.split(".")))):
         command.append("--no-binary=hdrhistogram")
-    environment = {**os.environ, "MACOSX_DEPLOYMENT_TARGET": OLDEST_MACOS}
+    environment = {**os.environ, "MACOSX_DEPLOYMENT_TARGET": OLDEST_MACOS[python]}
     resolved = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert resolved.returncode == 0, f"{resolved.stderr}See LAST_WITH_MACOS_WHEELS in scripts/constraints.py."

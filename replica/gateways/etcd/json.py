@@ -151,7 +151,8 @@ def _scalar(field: Any, value: Any) -> Any:
     if field.type == FieldDescriptor.TYPE_BYTES:
         try:
             # The JSON mapping of protobuf allows either alphabet, with or without padding.
-            return base64.b64decode(value + "=" * (-len(value) % 4), altchars=b"-_", validate=True)
+            padded = value + "=" * (-len(value) % 4)
+            return base64.b64decode(padded.replace("-", "+").replace("_", "/"), validate=True)
         except binascii.Error as error:
             raise ValueError(f"illegal base64 data: {error}") from None
     if field.type in _INTEGERS:

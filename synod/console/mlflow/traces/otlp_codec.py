@@ -114,7 +114,7 @@ def _with_base64_ids(request: Any) -> Any:
     for holder in spans + [link for span in spans for link in span.get("links") or ()]:
         for field in _ID_FIELDS:
             if len(holder.get(field) or "") in {16, 32}:
-                holder[field] = base64.b64encode(bytes.fromhex(holder[field])).decode()
+                holder[field] = base64.urlsafe_b64encode(bytes.fromhex(holder[field])).decode()
     return request
 
 
