@@ -43,7 +43,10 @@ class _AliasLoader:
         A thread that finds the placeholder in ``sys.modules`` keeps it. So the slow work is done before it gets there,
         and it forwards to the new module.
         """
-        target = importlib.import_module(self._target)
+        # Python 3.15 may still hold the lock of `replica`, for which a thread that imports `synod` waits. Unlike
+        # `import_module`, `__import__` then accepts the partly initialized `synod` instead of reporting a deadlock.
+        __import__(self._target)
+        target = sys.modules[self._target]
         for old, new in self._renamed.items():
             home, _, name = new.rpartition(":")
             setattr(target, old, getattr(importlib.import_module(home) if home else target, name))

@@ -84,6 +84,20 @@ with ThreadPoolExecutor() as pool:
     module = __import__("replica.metadata", fromlist=["__name__"])
 assert module.Point is sys.modules["synod.metadata"].Point
 """,
+    "a thread that imports synod meanwhile": """
+import sys, threading, time
+other = threading.Thread(target=__import__, args=["synod"])
+class Pause:
+    def find_spec(self, name, path, target):
+        if name == "replica":
+            from importlib.machinery import PathFinder
+            spec = PathFinder.find_spec(name)
+            spec.loader.create_module = lambda spec: other.start() or time.sleep(0.3)
+            return spec
+sys.meta_path.insert(0, Pause())
+from replica.cli import main
+other.join()
+""",
     "a search, which imports nothing": """
 import importlib.util, sys
 assert importlib.util.find_spec("replica.console").origin.endswith("synod/console/__init__.py")
