@@ -55,7 +55,15 @@ class _AliasLoader:
         return placeholder
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = sys.modules[self._target]
+        if module.__spec__ and module.__spec__.loader_state:  # set by `LazyLoader`, which forbids a replacement
+            module.__name__ = self._target
+        else:
+            sys.modules[module.__name__] = sys.modules[self._target]
+
+    def get_data(self, path: str) -> bytes:
+        """Return the contents of a file, for `pkgutil.get_data`."""
+        with open(path, "rb") as file:
+            return file.read()
 
     def get_code(self, name: str) -> CodeType | None:
         """Return the new module's code, for ``python -m`` with the old path."""

@@ -98,6 +98,20 @@ sys.meta_path.insert(0, Pause())
 from replica.cli import main
 other.join()
 """,
+    "a lazy import": """
+import importlib.util, sys
+spec = importlib.util.find_spec("replica.metadata")
+spec.loader = importlib.util.LazyLoader(spec.loader)
+lazy = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(lazy)
+from replica.metadata.model import Point
+import synod
+assert lazy.Point is Point is synod.Point
+""",
+    "a data file": """
+import pkgutil
+assert pkgutil.get_data("replica.metadata", "README.md")
+""",
     "a search, which imports nothing": """
 import importlib.util, sys
 assert importlib.util.find_spec("replica.console").origin.endswith("synod/console/__init__.py")
