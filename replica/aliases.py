@@ -43,13 +43,10 @@ class _AliasLoader:
         A thread that finds the placeholder in ``sys.modules`` keeps it. So the slow work is done before it gets there,
         and it forwards to the new module.
         """
-        # Python 3.15 may still hold the lock of `replica`, for which a thread that imports `synod` waits. Unlike
-        # `import_module`, `__import__` then accepts the partly initialized `synod` instead of reporting a deadlock.
-        __import__(self._target)
-        target = sys.modules[self._target]
+        target = _import(self._target)
         for old, new in self._renamed.items():
             home, _, name = new.rpartition(":")
-            setattr(target, old, getattr(importlib.import_module(home) if home else target, name))
+            setattr(target, old, getattr(_import(home) if home else target, name))
         placeholder = ModuleType(spec.name)
         vars(placeholder)["__getattr__"] = target.__getattribute__
         return placeholder
@@ -100,7 +97,17 @@ def import_moved(package: str, name: str, moved: Mapping[str, str] = MOVED) -> M
     """
     if f"{package}.{name}" not in moved:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
-    return importlib.import_module(f"{package}.{name}")
+    return _import(f"{package}.{name}")
+
+
+def _import(name: str) -> ModuleType:
+    """Import a module as the statement does, which accepts a package that another thread has partly initialized.
+
+    Python 3.15 may hold the lock of `replica` throughout the import of an old path, while a thread that imports `synod`
+    waits for it. `importlib.import_module` would report a deadlock.
+    """
+    __import__(name)
+    return sys.modules[name]
 
 
 def _find_listed(name: str) -> ModuleSpec | None:
@@ -156,7 +163,7 @@ def _locate(name: str) -> ModuleSpec | None:
 def _compat_of(package: str) -> ModuleType | None:
     name = f"{package}._compat"
     try:
-        return importlib.import_module(name)
+        return _import(name)
     except ModuleNotFoundError as error:
         if error.name != name:
             raise

@@ -95,7 +95,7 @@ class Pause:
             spec.loader.create_module = lambda spec: other.start() or time.sleep(0.3)
             return spec
 sys.meta_path.insert(0, Pause())
-from replica.cli import main
+from replica.metadata.model import Point
 other.join()
 """,
     "a lazy import": """
