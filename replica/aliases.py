@@ -47,15 +47,14 @@ class _AliasLoader:
         for old, new in self._renamed.items():
             home, _, name = new.rpartition(":")
             setattr(target, old, getattr(_import(home) if home else target, name))
-        placeholder = ModuleType(spec.name)
+        placeholder = ModuleType(self._target)
         vars(placeholder)["__getattr__"] = target.__getattribute__
         return placeholder
 
     def exec_module(self, module: ModuleType) -> None:
-        if module.__spec__ and module.__spec__.loader_state:  # set by `LazyLoader`, which forbids a replacement
-            module.__name__ = self._target
-        else:
-            sys.modules[module.__name__] = sys.modules[self._target]
+        assert module.__spec__ is not None
+        if not module.__spec__.loader_state:  # set by `LazyLoader`, which forbids a replacement
+            sys.modules[module.__spec__.name] = sys.modules[self._target]
 
     def get_data(self, path: str) -> bytes:
         """Return the contents of a file, for `pkgutil.get_data`."""

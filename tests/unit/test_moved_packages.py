@@ -85,14 +85,18 @@ with ThreadPoolExecutor() as pool:
 assert module.Point is sys.modules["synod.metadata"].Point
 """,
     "a thread that imports synod meanwhile": """
-import sys, threading, time
+import sys, threading
 other = threading.Thread(target=__import__, args=["synod"])
+def start_other(spec):
+    other.start()
+    while not hasattr(sys.modules.get("synod"), "TYPE_CHECKING"):  # its next statement imports replica
+        pass
 class Pause:
     def find_spec(self, name, path, target):
         if name == "replica":
             from importlib.machinery import PathFinder
             spec = PathFinder.find_spec(name)
-            spec.loader.create_module = lambda spec: other.start() or time.sleep(0.3)
+            spec.loader.create_module = start_other
             return spec
 sys.meta_path.insert(0, Pause())
 from replica.metadata.model import Point
