@@ -8,6 +8,9 @@ A package whose public modules have moved lists them in its ``_compat`` module::
 Importing an old path yields the new module itself, so classes are the same objects and old pickles load. An entry for a
 package covers all modules in it. Modules that exist are left to the standard finders.
 
+The hook is installed by ``import replica``. Before Python 3.15, a thread that imports a submodule does not wait for
+another that is still importing the package. So each package that has moved to `synod` has left a forwarding file here.
+
 Many projects have a directory ``deploy`` or ``bench`` without an ``__init__.py``. Python ignores such a directory once
 a regular package of its name is installed, as ours are. So a module that Synod does not have, now or under an old path,
 is looked for there.
@@ -78,7 +81,7 @@ class AliasFinder:
         if name in MOVED:  # even if it seems to exist: `git pull` leaves a moved directory behind, with its bytecode
             return _alias(name, MOVED[name], {})
         parent, _, child = name.rpartition(".")
-        real_parent = getattr(sys.modules.get(parent), "__name__", parent)
+        real_parent = MOVED.get(parent) or getattr(sys.modules.get(parent), "__name__", parent)
         exists = PathFinder.find_spec(name, path) is not None
         if exists and real_parent == parent:
             return None
@@ -105,8 +108,7 @@ def _import(name: str) -> ModuleType:
     Python 3.15 may hold the lock of `replica` throughout the import of an old path, while a thread that imports `synod`
     waits for it. `importlib.import_module` would report a deadlock.
     """
-    __import__(name)
-    return sys.modules[name]
+    return __import__(name, fromlist=["__name__"])  # without a list, it would wait for the top-level package too
 
 
 def _find_listed(name: str) -> ModuleSpec | None:
