@@ -1,7 +1,8 @@
 """Benchmark of the pauses that member changes and a leader's failure cause, for Synod and etcd.
 
 ``python -m bench.micro.micro_pauses`` takes a new cluster of three through all events, for each system in turn.
-``--other TREE`` adds the release in another source tree. All have their default timeouts.
+``--other TREE`` adds the release in another source tree. All have their default timeouts. ``--systems compose`` kills
+the leader's container in a new cluster of ``deploy/compose.yaml``, and needs the image ``synod:local``.
 
 A pause is the longest time between two acknowledged puts during an event. A put starts every 5 ms through the etcd API
 of a follower that stays, and for Synod also through its own client.
@@ -18,7 +19,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -27,7 +28,9 @@ from typing import Any, Final
 from bench.load.event_loop import run
 from bench.micro.harness import TIMEOUT_S, scratch_cluster
 from deploy import Cluster
-from replica.client import connect_async
+from deploy.drivers.base import DriverError, free_ports
+from deploy.drivers.engine import docker
+from replica.client import connect, connect_async
 from replica.rpc import Channel
 from replica.system.children import python_command
 from replica.wire.etcd.rpc_pb2 import PutRequest
@@ -79,14 +82,17 @@ async def _write(writers: list[OpenLoopWriter], during: asyncio.Future[Any] | No
             await asyncio.sleep(INTERVAL_S)
 
 
-async def pauses_during(cluster: Cluster, gateway: str, event: Callable[[], object]) -> dict[str, float]:
-    """Run the blocking ``event``, and return the pause in seconds for each kind of client."""
+async def pauses_during(endpoints: Sequence[str], gateway: str, event: Callable[[], object]) -> dict[str, float]:
+    """Run the blocking ``event``, and return the pause in seconds for each kind of client.
+
+    ``endpoints`` are for Synod's own client, and empty for etcd.
+    """
     async with AsyncExitStack() as stack:
         channel = await stack.enter_async_context(Channel(gateway, keepalive_s=None))
         request = PutRequest(key=b"key", value=b"value").SerializeToString()
         clients = {"etcd API": OpenLoopWriter(partial(channel.ask, "/etcdserverpb.KV/Put", request))}
-        if cluster.layout.system == "synod":
-            store = await stack.enter_async_context(connect_async(",".join(cluster.endpoints), timeout_s=TIMEOUT_S))
+        if endpoints:
+            store = await stack.enter_async_context(connect_async(",".join(endpoints), timeout_s=TIMEOUT_S))
             clients["native"] = OpenLoopWriter(partial(store.put, b"key", b"value"))
         writers = list(clients.values())
         await _write(writers)
@@ -111,14 +117,37 @@ def measure(system: str) -> dict[str, dict[str, float]]:
             if leader is None:
                 raise SystemExit(f"{system} has no leader before the event {name!r}")
             follower, *_, gateway = (each for each in cluster.layout.replicas if each.replica != leader)
+            endpoints = () if system == "etcd" else cluster.endpoints
             pauses[name] = run(
-                pauses_during(cluster, gateway.client, partial(event, cluster, leader, follower.replica))
+                pauses_during(endpoints, gateway.client, partial(event, cluster, leader, follower.replica))
             )
             if name == "leader killed":
                 cluster.start(leader, timeout_s=TIMEOUT_S)
             elif name == "leader silent":
                 cluster.resume(leader)
     return pauses
+
+
+def measure_compose() -> dict[str, dict[str, float]]:
+    """Return the pause of ``docker compose kill``, in a project of its own that is deleted afterwards."""
+    file = Path(__file__).parents[2] / "deploy" / "compose.yaml"
+    compose = partial(docker, "compose", f"--file={file}", f"--project-name=synod-pauses-{os.getpid()}")
+    ports = dict(enumerate(free_ports(3), start=1))
+    os.environ.update({f"REPLICA_{replica}_PORT": str(port) for replica, port in ports.items()})
+    addresses = {f"replica-{replica}": f"127.0.0.1:{port}" for replica, port in ports.items()}
+    endpoints = list(addresses.values())
+    try:
+        try:
+            compose("up", "--wait", "--no-build", *addresses)
+            with connect(",".join(endpoints), timeout_s=TIMEOUT_S) as store:
+                store.put("key", "value")  # waits for a leader
+                leader = next(f"replica-{each.replica}" for each in store.status() if each.role == "leader")
+            gateway = next(address for service, address in addresses.items() if service != leader)
+            return {"leader killed": run(pauses_during(endpoints, gateway, partial(compose, "kill", leader)))}
+        finally:
+            compose("down", "--volumes")
+    except DriverError as error:
+        raise SystemExit(f"Compose was not measured: {error}") from None
 
 
 def _measure_in(tree: Path, system: str) -> dict[str, dict[str, float]]:
@@ -131,7 +160,7 @@ def _measure_in(tree: Path, system: str) -> dict[str, dict[str, float]]:
 def main() -> None:
     """Run the benchmark, and print the median and the longest pause of each event."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("--systems", nargs="+", choices=(*SYSTEMS, "compose"), default=SYSTEMS)
     parser.add_argument("--other", type=Path, metavar="TREE")
     parser.add_argument("--repetitions", type=int, default=5)
     options = parser.parse_args()
@@ -143,8 +172,8 @@ def main() -> None:
         parser.error("etcd is not on the PATH: install it, or leave it out of --systems")
     rows: dict[str, dict[str, list[float]]] = {event: {} for event in EVENTS}
     for system in options.systems * options.repetitions:
-        runs = {system: measure(system)}
-        if options.other and system != "etcd":
+        runs = {system: measure_compose() if system == "compose" else measure(system)}
+        if options.other and system not in {"etcd", "compose"}:
             runs[f"other {system}"] = _measure_in(options.other, system)
         for label, pauses in runs.items():
             for event, clients in pauses.items():
