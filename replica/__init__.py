@@ -6,7 +6,6 @@ built on it.
 """
 
 import sys
-from typing import TYPE_CHECKING
 
 from replica import aliases
 from replica.aliases import AliasFinder
@@ -18,6 +17,8 @@ if sys.flags.optimize:
 
     sys.meta_path.insert(0, unoptimized.UnoptimizedFinder("synod", "replica", "bench", "deploy"))
 sys.meta_path.insert(0, AliasFinder())
+
+TYPE_CHECKING = False  # importing `typing` would take longer than all the rest
 
 if not TYPE_CHECKING:  # a type checker would accept every misspelled name
 

@@ -15,7 +15,8 @@ when it is first used. The adapters for other libraries are in `synod.lightning`
 """
 
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+
+TYPE_CHECKING = False  # importing `typing` would take longer than all the rest
 
 try:
     from replica import __version__, aliases  # noqa: F401 - an application's own `replica` may have a version too
@@ -282,7 +283,7 @@ _MODULES = ("replica.client", "synod.metadata", "synod.datasets.content")
 _DATA_TOOLS = ("exploration", "detection", "repair", "inspection")
 
 
-def _import_name(name: str) -> Any:
+def _import_name(name: str) -> object:
     if name in _DATA_TOOLS:
         return import_module(f"synod.{name}")
     if name in __all__:

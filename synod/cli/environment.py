@@ -6,7 +6,6 @@ like ours, and are ignored.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterable
 from typing import Final
@@ -108,6 +107,8 @@ def unknown_variable_warnings(names: Iterable[str]) -> list[str]:
     for name in unknown:
         if name not in known:
             longer = sorted(each for each in known if each.startswith(name))
+            import difflib  # every command loads this module, and few need it
+
             nearest = longer or difflib.get_close_matches(name, known, 1)
             lines.append(f"{name} has no effect: there is no such setting" + (f"; {nearest[0]}?" if nearest else ""))
     return lines
