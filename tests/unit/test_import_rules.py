@@ -159,6 +159,14 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         assert all(module.startswith(allowed + door) for module in ours), path
 
 
+def test_the_modules_that_applications_import_name_only_the_client_and_what_is_built_on_it():
+    allowed = ("replica.__version__", "replica.aliases", "replica.client", "synod.")
+    for path in sorted((ROOT / "synod").glob("*.py")):
+        for _, module in imports_of(path.read_text(encoding="utf-8")):
+            assert module in sys.stdlib_module_names or module.startswith(allowed), path
+            assert not module.startswith(("synod.cli", "synod.complete_backup")), path
+
+
 def test_the_grpc_engine_imports_no_other_package():
     """And its protocol has no clock, randomness, I/O or threads."""
     pure = {"bounds.py", "connection.py", "frames.py", "headers.py", "sending.py", "status.py", "stream.py"}
@@ -214,7 +222,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
     ("package", "absent"),
     [
         ("replica", {"click", "grpc", "lmdb", "msgspec", "synod", "uvloop"}),
-        ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
+        ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client", "synod.cli", "synod.metadata"}),
         ("synod.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
         ("replica.driver.protocol_driver", {"grpc", "lmdb", "replica.storage", "uvloop"}),

@@ -102,6 +102,21 @@ sys.meta_path.insert(0, Pause())
 from replica.metadata.model import Point
 other.join()
 """,
+    "a thread that has not installed the hook yet": """
+import sys, threading
+started = threading.Event()
+def pause(frame, *_):
+    if frame.f_globals.get("__name__") == "replica" and not started.is_set():
+        started.set()
+        while sys.version_info < (3, 15) and "synod" not in sys.modules:  # later versions make the other thread wait
+            pass
+threading.settrace(pause)
+threading.Thread(target=__import__, args=["replica"], daemon=True).start()
+started.wait()
+from replica.metadata.model import Point
+import synod
+assert Point is synod.Point
+""",
     "a lazy import": """
 import importlib.util, sys
 spec = importlib.util.find_spec("replica.metadata")

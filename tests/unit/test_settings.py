@@ -60,7 +60,8 @@ from synod.metadata import Metadata
 """
     done = subprocess.run([sys.executable, "-c", program + call], capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert done.stderr.rstrip().endswith(f"needs the extra {extra!r}: {install_command(extra)}")
+    message = done.stderr.partition(". Did you mean")[0]  # Python 3.15 suggests a module with a similar name
+    assert message.rstrip().endswith(f"needs the extra {extra!r}: {install_command(extra)}")
 
 
 def test_an_oversized_value_is_rejected_with_its_source(tmp_path):

@@ -73,7 +73,6 @@ def test_a_variable_that_is_set_during_the_run_is_masked():
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 async def test_a_fork_waits_for_the_periodic_flush(md, monkeypatch):
     """A child that inherits the lock of a stream from another thread hangs when it prints."""
     entered, forked, lock = threading.Event(), threading.Event(), threading.Lock()
