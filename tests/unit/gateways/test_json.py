@@ -32,6 +32,7 @@ def test_several_messages_follow_each_other():
     assert [each.ID for each in found] == [1, 2, 0]
 
 
+@pytest.mark.filterwarnings("ignore:invalid character:FutureWarning:google.protobuf")  # ParseDict, on Python 3.15
 def test_arbitrary_input_is_parsed_or_rejected():
     dice = random.Random(1)
     texts = [write(message) for message in some_messages(50)]
