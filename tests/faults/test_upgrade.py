@@ -37,6 +37,7 @@ from tests.support.releases import (
     LAST_AT_LEVEL_5,
     LAST_AT_LEVEL_6,
     RELEASE_0_8,
+    RELEASE_0_9,
     RELEASED,
     environment_of,
     released_sources,
@@ -54,6 +55,7 @@ RELEASES = {
     "0.6.0": (LAST_AT_LEVEL_5, 9),
     "0.7.0": (LAST_AT_LEVEL_6, 10),
     "0.8.0": (RELEASE_0_8, 11),
+    "0.9.0": (RELEASE_0_9, 11),
 }
 """The commit and the data format of each."""
 

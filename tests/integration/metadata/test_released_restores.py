@@ -18,6 +18,7 @@ from tests.support.releases import (
     LAST_AT_LEVEL_5,
     LAST_AT_LEVEL_6,
     RELEASE_0_8,
+    RELEASE_0_9,
     released_sources,
     run_cli,
 )
@@ -55,6 +56,7 @@ def objects_of(md):
         (LAST_AT_LEVEL_5, "0.6.0"),
         (LAST_AT_LEVEL_6, "0.7.0"),
         (RELEASE_0_8, "0.8.0"),
+        (RELEASE_0_9, "0.9.0"),
     ],
 )
 def test_an_export_that_a_release_has_imported_adds_nothing(tmp_path, release, sample):
@@ -89,7 +91,8 @@ def test_a_backup_that_0_4_0_has_restored_adds_nothing_and_undoes_nothing(tmp_pa
 
 
 @pytest.mark.parametrize(
-    "release", [LAST_AT_BASE_LEVEL, LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8]
+    "release",
+    [LAST_AT_BASE_LEVEL, LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8, RELEASE_0_9],
 )
 def test_a_release_imports_a_current_export_whose_objects_are_then_recognized(tmp_path, release):
     url, file = f"file:{tmp_path}/store", tmp_path / "export.jsonl"
