@@ -50,6 +50,7 @@ from .frames import (
 )
 from .headers import (
     ENCODINGS,
+    REQUEST_TRAILERS,
     BlockReader,
     CorruptHeaders,
     HeaderDecodingAborted,
@@ -236,7 +237,7 @@ class Connection(Sender):
                     if (
                         stream is not None
                         and stream.framed
-                        and stream._parts is None
+                        and stream._parts is stream._body_left is None
                         and not stream._paused
                         and not stream._remote_closed
                         and stream.answer is not None
@@ -324,7 +325,15 @@ class Connection(Sender):
         missing = size - padding - (1 if flags & PADDED else 0)
         if not missing and not flags & END_STREAM:
             self._count_control_frame()  # an empty frame
+        if stream is not None and stream._body_left is not None:
+            stream._body_left -= missing
+            # Checked before the frame is delivered, because a unary call runs as soon as its message is complete.
+            if stream._body_left < 0 or (stream._body_left and flags & END_STREAM):
+                self._refuse_length(stream)
         self._partial_data = stream, missing, padding, flags
+
+    def _refuse_length(self, stream: Stream) -> None:
+        self._on_malformed_headers(stream.number, "content-length differs from the length of the body")
 
     def _continue_data(self, data: bytes, at: int) -> int:
         """Process the available bytes of the DATA frame in `_partial_data`."""
@@ -356,6 +365,8 @@ class Connection(Sender):
         stream._remote_closed = True
         if self.client:
             self.drop(stream, Status.INTERNAL, "the response ended without a status")
+        elif stream._body_left:
+            self._refuse_length(stream)
         elif stream._parts is not None:
             self.drop(stream, Status.INTERNAL, "the request ended within a message")
         else:
@@ -513,6 +524,9 @@ class Connection(Sender):
         if flags & ACK:
             if payload:
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS ACK with a payload")
+            reader = self._requests or self._responses
+            assert reader is not None
+            reader.settings_acknowledged = True
             return
         if len(payload) % 6:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "truncated SETTINGS")
@@ -630,8 +644,10 @@ class Connection(Sender):
 
     def _on_request(self, number: int, flags: int, request: Request) -> None:
         if number <= self._last_stream_id or not number & 1:
-            self._on_request_trailers(number, flags)
+            self._on_request_trailers(number, flags, request)
             return
+        if request is REQUEST_TRAILERS:
+            raise MalformedHeaders("a request without :method, :scheme or :path")
         self._last_stream_id = number
         if self._refusing:
             self._reset_stream(number, ErrorCode.REFUSED_STREAM)
@@ -644,6 +660,7 @@ class Connection(Sender):
         stream = self._streams[number] = stream_class(self, NULL_RECEIVER, request.path, request.metadata)
         stream.number = number
         stream.encoding = request.encoding
+        stream._body_left = request.content_length
         stream._window = self._stream_window
         try:
             if request.refusal is not None:
@@ -665,7 +682,7 @@ class Connection(Sender):
         if flags & END_STREAM:
             self._on_end_stream(stream)
 
-    def _on_request_trailers(self, number: int, flags: int) -> None:
+    def _on_request_trailers(self, number: int, flags: int, fields: Request) -> None:
         """Handle headers on an existing stream: request trailers, which gRPC does not use."""
         stream = self._streams.get(number)
         if stream is None:
@@ -674,6 +691,8 @@ class Connection(Sender):
             self.drop(stream, Status.INTERNAL, "HEADERS after END_STREAM", ErrorCode.STREAM_CLOSED)
         elif not flags & END_STREAM:
             self.drop(stream, Status.INTERNAL, "request trailers without END_STREAM", ErrorCode.PROTOCOL_ERROR)
+        elif fields is not REQUEST_TRAILERS:
+            self._on_malformed_headers(number, "request trailers are too long, or have pseudo-header fields")
         else:
             self._on_end_stream(stream)
 

@@ -4,8 +4,8 @@
 
 **Received blocks** may use the dynamic table, which `hpack` maintains. We advertise a table size of 0, after which the
 peer's blocks are self-contained too. `BlockReader` detects such blocks from the first bytes of their fields, and caches
-only those. The size of 0 is not enforced: nginx acknowledges it but never sends the table size update that should
-follow, so a peer's table keeps its 4 KiB until the peer shrinks it.
+only those. A peer's table keeps its 4 KiB until the peer shrinks it, because nginx acknowledges the size of 0 but never
+sends the table size update that should follow. After that acknowledgement, an update to any other size is refused.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ Fields = list[tuple[bytes, bytes]]
 CONTENT_TYPE: Final = b"application/grpc"
 
 TIMEOUT_DIGITS_MAX: Final = 8
+LENGTH_DIGITS_MAX: Final = 19
 
 _UNITS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
@@ -194,6 +195,11 @@ class Request:
     """The message compression; empty for none."""
     method: str = "POST"
     authority: str = ""
+    content_length: int | None = None
+
+
+REQUEST_TRAILERS: Final = Request(path="", metadata=(), timeout_s=None, refusal=None, encoding=b"")
+"""Stands for any block without pseudo-header fields. No handler uses the fields of a request's trailers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +249,13 @@ def _timeout(value: bytes) -> float:
     return int(digits) * _UNITS[unit]
 
 
+def _content_length(fields: Fields) -> int:
+    value, *others = {value for name, value in fields if name == b"content-length"}
+    if others or not value.isdigit() or len(value) > LENGTH_DIGITS_MAX:
+        raise MalformedHeaders("content-length is not one number")
+    return int(value)
+
+
 def _pseudo_headers(fields: Fields, known: frozenset[bytes]) -> dict[bytes, bytes]:
     """Return the pseudo-header fields. They must be known, unique, and precede all other fields."""
     found: dict[bytes, bytes] = {}
@@ -262,8 +275,10 @@ _RESPONSE_PSEUDO_HEADERS: Final = frozenset({b":status"})
 
 
 def read_request(fields: Fields) -> Request:
-    """Parse request headers. Raises `MalformedHeaders`."""
+    """Parse request headers or trailers. Raises `MalformedHeaders`."""
     pseudo = _pseudo_headers(fields, _REQUEST_PSEUDO_HEADERS)
+    if not pseudo:
+        return REQUEST_TRAILERS
     path = pseudo.get(b":path", b"")
     if b":method" not in pseudo or b":scheme" not in pseudo or not path:
         raise MalformedHeaders("a request without :method, :scheme or :path")
@@ -285,6 +300,7 @@ def read_request(fields: Fields) -> Request:
         encoding=_encoding(others),
         method=pseudo[b":method"].decode("latin-1"),
         authority=pseudo.get(b":authority", b"").decode("latin-1"),
+        content_length=_content_length(fields) if b"content-length" in others else None,
     )
 
 
@@ -362,6 +378,12 @@ def independent_fields(block: bytes, table_size: int) -> list[bytes] | None:
     return pieces
 
 
+def _requests_table(block: bytes) -> bool:
+    """Return True if a block has a table size update above 0. Updates come first, and begin with the bits 001."""
+    rest = block.lstrip(EMPTY_TABLE_UPDATE)
+    return bool(rest) and rest[0] >> 5 == 1
+
+
 T = TypeVar("T")
 
 
@@ -376,6 +398,8 @@ class BlockReader(Generic[T]):
         self.known: dict[bytes, T] = {}
         """The cache of parsed self-contained blocks."""
         self._fields: dict[bytes, tuple[bytes, bytes]] = {}
+        self.settings_acknowledged = False
+        """The peer knows that the table's limit is 0."""
 
     def read(self, block: bytes) -> T:
         """Decode and parse a block. Raises any of this module's four exceptions."""
@@ -384,6 +408,8 @@ class BlockReader(Generic[T]):
             table_size = decoder.header_table_size
             pieces = independent_fields(block, table_size)
             if pieces is None:
+                if self.settings_acknowledged and _requests_table(block):
+                    raise CorruptHeaders("a table size update exceeds SETTINGS_HEADER_TABLE_SIZE")
                 decoded = decoder.decode(block, raw=True)
                 if decoder.header_table_size and not table_size:
                     self.known.clear()  # blocks that added to a table of size 0 have an effect again

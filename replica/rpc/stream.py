@@ -100,6 +100,7 @@ class Stream:
         "_local_closed",
         "_remote_closed",
         "_unacknowledged",
+        "_body_left",
         "_parts",
         "_missing",
         "_compressed",
@@ -142,6 +143,8 @@ class Stream:
         self._remote_closed = False
         self._unacknowledged = 0
         """Bytes received since the last WINDOW_UPDATE."""
+        self._body_left: int | None = None
+        """Bytes that the request's ``content-length`` still announces; None if it has none."""
         self._parts: list[bytes] | None = None
         """The chunks of an incomplete message."""
         self._missing = 0

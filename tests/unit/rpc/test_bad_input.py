@@ -12,6 +12,7 @@ from .endpoints import (
     BLOCK,
     Echo,
     Endpoint,
+    Recorder,
     data,
     goaway_code,
     headers,
@@ -52,6 +53,13 @@ CONNECTION_ERRORS = {
         ErrorCode.ENHANCE_YOUR_CALM,
     ),
     "headers that do not decode": (frame(frames.HEADERS, END_HEADERS, 3, b"\xff" * 9), ErrorCode.COMPRESSION_ERROR),
+    **{
+        f"a table size update beyond the setting: {update.hex()}": (
+            frame(frames.SETTINGS, ACK, 0) + frame(frames.HEADERS, END_HEADERS, 3, update + BLOCK),
+            ErrorCode.COMPRESSION_ERROR,
+        )
+        for update in (b"\x21", b"\x20\x3f\x61", b"\x21\x20")
+    },
     "another frame within a header block": (frame(frames.HEADERS, 0, 3, BLOCK) + data(1), ErrorCode.PROTOCOL_ERROR),
     "another call's continuation": (
         frame(frames.HEADERS, 0, 3, BLOCK) + frame(frames.CONTINUATION, END_HEADERS, 5),
@@ -124,6 +132,13 @@ STREAM_ERRORS = {
     "a timeout without unit": headers(3, *FIELDS, ("grpc-timeout", "100")),
     "a timeout with too many digits": headers(3, *FIELDS, ("grpc-timeout", "123456789S")),
     "bytes that are not base64": headers(3, *FIELDS, ("x-bin", "?")),
+    "no pseudo-header": headers(3, *FIELDS[3:]),
+    "a length that is no number": headers(3, *FIELDS, ("content-length", "-1")),
+    "two lengths": headers(3, *FIELDS, ("content-length", "1"), ("content-length", "2")),
+    "a body beyond its length": headers(3, *FIELDS, ("content-length", "5")) + data(3, message(b"x")),
+    "a body short of its length": headers(3, *FIELDS, ("content-length", "7")) + data(3, message(b"x"), END_STREAM),
+    "a length without a body": headers(3, *FIELDS, ("content-length", "7"), flags=END_HEADERS | END_STREAM),
+    "request trailers with pseudo-headers": request(3) + request(3, END_HEADERS | END_STREAM),
     "request trailers without END_STREAM": request(3) + request(3),
     "a zero window increment": request(3) + frame(frames.WINDOW_UPDATE, 0, 3, number(0)),
 }
@@ -374,3 +389,24 @@ def test_an_invalid_response_ends_only_its_call(wire, status):
     assert [event[1] for event in receiver.events] == [status]
     assert client.connection.failure is None
     assert other.events == []
+
+
+@pytest.mark.parametrize(("length", "is_valid"), [("3", False), ("4", True), ("5", False)])
+def test_a_plain_request_with_trailers_is_served_if_its_length_is_right(length, is_valid):
+    server, receiver = opened(), Recorder()
+    server.connection.accept_http = lambda stream, _request: setattr(stream, "receiver", receiver)
+    found = server.feed(
+        headers(1, *FIELDS[:3], ("content-length", length)),
+        data(1, b"te"),
+        data(1, b"\x02st\0\0", PADDED),
+        headers(1, ("x-checksum", "1"), flags=END_HEADERS | END_STREAM),
+    )
+    assert resets(found) == ({} if is_valid else {1: ErrorCode.PROTOCOL_ERROR})
+    assert (receiver.events[-1][0] != "ended") == is_valid
+
+
+def test_a_peer_may_size_its_table_until_it_acknowledges_the_settings():
+    server = opened()
+    server.feed(frame(frames.HEADERS, END_HEADERS, 1, b"\x3f\x61" + BLOCK), frame(frames.SETTINGS, ACK, 0))
+    server.feed(frame(frames.HEADERS, END_HEADERS, 3, b"\x20" + BLOCK))
+    assert server.connection.calls == 2
