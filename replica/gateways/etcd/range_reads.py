@@ -40,6 +40,8 @@ _ENCODED_ITEMS_PER_COST: Final = 2
 
 _CHUNK_BYTES: Final = 1 << 20
 
+_VALUE_LENGTHS: Final = (b"", *VARINTS[1:])
+
 
 def check_intact(history: History, revision: int) -> None:
     """Raise `Compacted` if garbage collection has passed ``revision``."""
@@ -229,14 +231,15 @@ def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: MemoryTracker
     for each in items:
         key, value = each.key, each.value if values else b""
         size, created = len(value), varint(each.create_revision + FIRST_REVISION)
-        fields = b"\x0a%b%b\x10%b\x18%b\x20%b%b\x2a%b" % (
+        fields = b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
             VARINTS[len(key)],
             key,
             created,
             created if each.mod_revision == each.create_revision else varint(each.mod_revision + FIRST_REVISION),
             VARINTS[each.version] if each.version < SHORT_VARINTS else varint(each.version),
             b"\x30" + varint(each.lease) if each.lease else b"",
-            VARINTS[size] if size < SHORT_VARINTS else varint(size),
+            b"\x2a" if size else b"",  # Go decodes an empty field as an empty slice, and a missing one as nil
+            _VALUE_LENGTHS[size] if size < SHORT_VARINTS else varint(size),
         )
         size += len(fields)
         parts += (tag, VARINTS[size] if size < SHORT_VARINTS else varint(size), fields, value)

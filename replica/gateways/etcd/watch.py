@@ -7,6 +7,9 @@ until the watch is cancelled.
 A watch may start at the compacted revision itself. It receives that revision's puts and deletes, without previous
 values.
 
+A revision is sent only once all its events have been read. Its fragments are then consecutive on the stream: etcd's Go
+client has one reassembly buffer for all watches, and drops whatever arrives between them.
+
 A progress notification promises that every event up to its revision was sent before it. It is therefore queued only
 when the stream has no pending updates, and no watch is catching up from history.
 """
@@ -120,13 +123,13 @@ class _Events(NamedTuple):
     """Empty if there is nothing to send yet."""
     events: bytes
     held: bytes
-    """The events of a revision that continues in the next update, for a client that does not accept fragments."""
+    """The events of a revision that continues in the next update."""
 
 
 class _Watch:
     """One watch of a stream."""
 
-    __slots__ = ("encoded_id", "fragment", "mid_fragment", "partial", "progress", "spec")
+    __slots__ = ("encoded_id", "fragment", "partial", "progress", "spec")
 
     def __init__(self, id_: int, spec: wire.Watch, request: pb.WatchCreateRequest) -> None:
         self.encoded_id = _WATCH_ID_TAG + varint(id_ % (1 << 64))
@@ -134,9 +137,7 @@ class _Watch:
         self.progress = request.progress_notify
         self.fragment = request.fragment
         self.partial: list[bytes] = []
-        """The encoded events of an incomplete revision, buffered for a client that does not accept fragments."""
-        self.mid_fragment = False
-        """The last response was a fragment."""
+        """The encoded events of an incomplete revision, one entry for each update."""
 
 
 class _WatchStream:
@@ -241,7 +242,12 @@ class _WatchStream:
         if request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted:
             self._end(id_, compacted=True)
         elif not (watch.spec.no_puts and watch.spec.no_deletes) and not interval.empty:  # else it has no events
-            self._source.open(self._client_stream, watch.spec, from_compacted=True, progress=watch.progress)
+            self._open(watch)
+
+    def _open(self, watch: _Watch) -> None:
+        self._source.open(
+            self._client_stream, watch.spec, from_compacted=True, progress=watch.progress, while_idle=watch.progress
+        )
 
     async def _request_progress(self) -> None:
         """Schedule a progress notification to follow the events up to the current revision."""
@@ -346,24 +352,26 @@ class _WatchStream:
             self._queue_events(watch, update)
         elif update.end is not None:
             self._handle_ended(id_, watch, update.end)
-        elif update.progress:
+        elif not update.started_at:  # a progress notification, which on an empty store names revision 0
             self._responses.append(pb.WatchResponse(header=self._headers.at(update.progress), watch_id=id_))
 
     def _queue_events(self, watch: _Watch, update: WatchUpdate) -> None:
-        hold_last = update.partial and not watch.fragment
         assert update.conversions is not None
-        if hold_last not in update.conversions:
-            update.conversions[hold_last] = self._convert(_decode(update.batches), hold_last=hold_last)
-        header, events, held = update.conversions[hold_last]
-        if header and (events or watch.partial or watch.mid_fragment):
-            watch.mid_fragment = update.partial and watch.fragment
-            fragment = _FRAGMENT if watch.mid_fragment else b""
-            data = b"".join((header, watch.encoded_id, fragment, *watch.partial, events))
+        if _Events not in update.conversions:
+            update.conversions[_Events] = self._convert(_decode(update.batches), hold_last=update.partial)
+        header, events, held = update.conversions[_Events]
+        if header and (events or watch.partial):
+            while watch.fragment and watch.partial:
+                self._queue_fields(header, watch.encoded_id, _FRAGMENT, watch.partial.pop(0))
+            self._queue_fields(header, watch.encoded_id, *watch.partial, events)
             watch.partial.clear()
-            self._spent += len(data) // BYTES_PER_MESSAGE
-            self._responses.append(SerializedMessage(pb.WatchResponse, data))
         if held:
             watch.partial.append(held)
+
+    def _queue_fields(self, *fields: bytes) -> None:
+        data = b"".join(fields)
+        self._spent += len(data) // BYTES_PER_MESSAGE
+        self._responses.append(SerializedMessage(pb.WatchResponse, data))
 
     def _convert(self, batches: list[WatchBatch], *, hold_last: bool) -> _Events:
         held = self._encode([batches.pop()]) if hold_last else b""
@@ -379,8 +387,8 @@ class _WatchStream:
         """Reopen or cancel a watch that the replica has ended."""
         if ended.code == wire.Code.SLOW:
             watch.spec.revision = ended.revision
-            watch.partial, watch.mid_fragment = [], False
-            self._source.open(self._client_stream, watch.spec, from_compacted=True, progress=watch.progress)
+            watch.partial.clear()
+            self._open(watch)
         elif ended.code == wire.Code.UNAVAILABLE:
             raise Unavailable(ended.message)  # another replica may serve it
         elif ended.code == wire.Code.COMPACTED:

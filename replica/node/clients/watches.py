@@ -127,6 +127,7 @@ class Watches:
         self._progress_s = progress_s
         self._page_bytes_max = min(PAGE_BYTES_MAX, limits.frame_bytes_max // 2)
         self._streams: dict[ClientStream, dict[int, Watch]] = {}
+        self._notified_while_idle: dict[ClientStream, dict[int, Watch]] = {}
         self._groups: dict[WatchFilter, WatchGroup] = {}
         self._index = WatchIndex()
         self._live = 0
@@ -182,11 +183,13 @@ class Watches:
         *,
         from_compacted: bool = False,
         progress: bool = True,
+        while_idle: bool = False,
     ) -> None:
         """Open a watch, or reject it with ``denied``.
 
         With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can. Without
-        ``progress`` it receives no progress notifications.
+        ``progress`` it receives no progress notifications. With ``while_idle`` it receives them even if the revision
+        has not advanced, because etcd's clients take them as a sign of life.
         """
         watches = self._streams.get(stream, {})
         refusal = denied or self._refusal()
@@ -211,6 +214,8 @@ class Watches:
         if group is None:
             group = self._groups[selection] = WatchGroup(selection)
         watch = Watch(stream, request.id, group, WatchCursor(first - 1), progress=progress)
+        if while_idle:
+            self._notified_while_idle.setdefault(stream, {})[watch.id] = watch
         group.watches += 1
         if not watches:
             self._streams[stream] = watches
@@ -290,8 +295,10 @@ class Watches:
             del self._groups[group.selection]
         watches = self._streams[watch.stream]
         del watches[watch.id]
+        self._notified_while_idle.get(watch.stream, {}).pop(watch.id, None)
         if not watches:
             del self._streams[watch.stream]
+            self._notified_while_idle.pop(watch.stream, None)
         self.count -= 1
         if len(self._ahead) > 2 * self.count + SLACK:
             self._ahead = [each for each in self._ahead if not each[2].ended]
@@ -569,21 +576,22 @@ class Watches:
         self._progress_handle = asyncio.get_running_loop().call_later(self._progress_s, self._send_progress)
 
     def _send_progress(self) -> None:
-        """Notify live watches of the live revision, if it has advanced."""
+        """Notify live watches of the live revision: all if it has advanced, else those that asked for that."""
         self._progress_handle = None
         if not self._behind:
             self._changes.clear()
-        if self._live and self._live_revision != self._progressed:
+        if self._live:
+            due = self._notified_while_idle if self._live_revision == self._progressed else self._streams
             self._progressed = self._live_revision
-            self._send_progress_slice(list(self._streams))
+            self._send_progress_slice(list(due.items()))
         elif self.count:
             self._schedule_progress()
 
-    def _send_progress_slice(self, streams: list[ClientStream]) -> None:
+    def _send_progress_slice(self, streams: list[tuple[ClientStream, dict[int, Watch]]]) -> None:
         budget, revision = WATCHES_PER_SLICE, self._live_revision
         while streams and budget > 0:
-            stream = streams.pop()
-            watches = self._streams.get(stream, {}).values()
+            stream, by_id = streams.pop()
+            watches = by_id.values()
             budget -= 1 + len(watches)
             ids = tuple(each.id for each in watches if each.progress and self._position(each) == revision)
             if ids and stream.watch_bytes < LOW_WATERMARK_BYTES:
