@@ -38,6 +38,7 @@ from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from synod.cli.arguments import Duration, timeout_option
 from synod.cli.recover import WARNING
+from synod.cli.serve import warn_of_weak_options
 from synod.cli.status import describe_health, table
 from synod.cli.summaries import SummaryGroup
 
@@ -145,6 +146,8 @@ def up(
         if new:
             _abandon(found)
         raise
+    if new:
+        warn_of_weak_options(next(iter(found.configurations())))
     for note in found.notes:
         click.echo(printable(note), err=True)
     if as_json:

@@ -23,6 +23,7 @@ from deploy.commands.options import (
     cli_errors,
     json_option,
     parse_option,
+    relay_weak_options,
     resolve_replica,
     target_options,
 )
@@ -107,12 +108,12 @@ def replace(
         request.remove = old
         endpoints = _change(target.members(newcomer=client), request, timeout_s)
         click.echo(f"replica {request.add} has replaced replica {old}, which stops by itself")
-        _print_endpoints(endpoints)
+        _print_endpoints(target, endpoints)
         return
     cluster = target.cluster()
     added = cluster.replace(old, new, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} has replaced replica {old}")
-    _print_endpoints(cluster.endpoints, cluster.notes)
+    _print_endpoints(target, cluster.endpoints, cluster.notes)
 
 
 @member.command()
@@ -166,12 +167,12 @@ def add(
         request.region, request.zone = region, zone
         endpoints = _change(target.members(newcomer=client), request, timeout_s)
         click.echo(f"replica {request.add} is a member; there are {len(endpoints)}")
-        _print_endpoints(endpoints)
+        _print_endpoints(target, endpoints)
         return
     cluster = target.cluster()
     added = cluster.add(new, region=region, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} is a member; there are {len(cluster.layout.replicas)}")
-    _print_endpoints(cluster.endpoints, cluster.notes)
+    _print_endpoints(target, cluster.endpoints, cluster.notes)
 
 
 @member.command()
@@ -192,12 +193,12 @@ def remove(target: ClusterTarget, *, replica: str, timeout_s: float) -> None:
             raise click.ClickException(f"replica {which} is not a member (members: {', '.join(map(str, ids))})")
         endpoints = _change(members, admin_pb2.ReplaceMemberRequest(remove=which), timeout_s)
         click.echo(f"replica {which} is no longer a member; there are {len(endpoints)}")
-        _print_endpoints(endpoints)
+        _print_endpoints(target, endpoints)
         return
     cluster = target.cluster()
     cluster.remove_member(which, timeout_s=timeout_s)
     click.echo(f"replica {which} is no longer a member; there are {len(cluster.layout.replicas)}")
-    _print_endpoints(cluster.endpoints, cluster.notes)
+    _print_endpoints(target, cluster.endpoints, cluster.notes)
 
 
 @click.group(cls=SummaryGroup)
@@ -418,8 +419,9 @@ def _change(members: Members, request: admin_pb2.ReplaceMemberRequest, timeout_s
         raise click.ClickException(f"the members were changed, but {error}") from None
 
 
-def _print_endpoints(endpoints: Sequence[str], notes: Sequence[str] = ()) -> None:
+def _print_endpoints(target: ClusterTarget, endpoints: Sequence[str], notes: Sequence[str] = ()) -> None:
     """Print the endpoints and any warnings after a membership change."""
     click.echo(f"endpoints: {','.join(endpoints)}")
     for note in notes:
         click.echo(printable(note), err=True)
+    relay_weak_options(Members(endpoints, target.credentials()))

@@ -7,7 +7,7 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -192,3 +192,13 @@ def _addresses(text: str) -> tuple[str, ...]:
         return tuple(Addresses(text, parse_endpoints).now())
     except InvalidArgument as error:
         raise click.BadParameter(str(error), param_hint="--endpoints") from None
+
+
+def relay_weak_options(members: Members) -> None:
+    """After a change of a running cluster's options, print its warnings about those that weaken a guarantee."""
+    from replica.node.weak_options import CHECK
+
+    with suppress(admin.AdminError):  # the change stands, and `synod status` has the warnings too
+        for problem in members.current().health:
+            if problem.check == CHECK:
+                click.echo(printable(f"Warning: {problem.message}"), err=True)

@@ -7,7 +7,14 @@ import msgspec
 
 from deploy.administration import admin
 from deploy.administration.members import ChangeInDoubt, ProtocolSwitch
-from deploy.commands.options import ClusterTarget, cli_errors, json_option, parse_option, target_options
+from deploy.commands.options import (
+    ClusterTarget,
+    cli_errors,
+    json_option,
+    parse_option,
+    relay_weak_options,
+    target_options,
+)
 from deploy.local_cluster.reconfiguration import SWITCH_IN_DOUBT
 from replica.node.config import spell
 from replica.text.output import json_text, printable
@@ -48,6 +55,8 @@ def switch(
     except ChangeInDoubt as error:
         raise click.ClickException(f"{error}: {SWITCH_IN_DOUBT}") from None
     click.echo(json_text(msgspec.to_builtins(done)) if as_json else printable(_describe(done, dry_run=dry_run)))
+    if done.options and not dry_run:
+        relay_weak_options(target.members())
     if not done.serving:
         raise click.ClickException("the new protocol does not accept commands yet: see `synod status`")
 

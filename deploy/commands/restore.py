@@ -19,6 +19,7 @@ from replica.text.plurals import counted
 from synod.cli import complete_backup
 from synod.cli.backup import backup_input
 from synod.cli.local_store import default_cluster_runs
+from synod.cli.serve import read_config, warn_of_weak_options
 
 if TYPE_CHECKING:
     from replica.backup.restore import Restored
@@ -97,7 +98,6 @@ def restore(
     from replica.client import SynodError
     from replica.consensus.interface import ConfigurationError
     from replica.storage.snapshots.backup import BackupError
-    from synod.cli.serve import read_config
 
     if not complete_backup.is_repository(file):
         needs = "needs the directory or URL of `synod backup --all`"
@@ -129,6 +129,7 @@ def restore(
             node = read_config({"config_path": config, "settings": settings}, initial=True)
             with _open_keys(file, snapshot, _scratch_for(Path(node.data))) as source:
                 restored = restore_replica(source, node, label=label, replace=replace, revision_gap=revision_gap)
+            warn_of_weak_options(node)
             security = node.security
             _report(restored, f"replica {node.replica}", protected=bool(security.tokens or security.client.authority))
             if restored.config.cluster == node.cluster and restored.previous is not None:
@@ -229,6 +230,7 @@ def _restore_local_cluster(
         click.echo(printable(f"cluster {cluster.layout.cluster}: {made}"))
         with BackupReader(source) as reader:
             _report_contents(reader.header, protected=layout["tls"])
+    warn_of_weak_options(next(iter(cluster.configurations())))
     click.echo(printable(f"start it with: {shlex.join(['synod', 'cluster', 'up', '--folder', str(folder)])}"))
 
 
@@ -263,12 +265,16 @@ def restore_cluster(file: Path, folder: Path, *, revision_gap: int | None = None
 def _default_revision_gap(file: Path) -> int:
     """Return an upper bound on the revisions issued since the backup."""
     from replica.kv.history_origin import REVISION_GAP
-    from replica.storage.quorum_loss import revision_gap_since
+    from replica.node.seeding import VerifiedBackup
+    from replica.storage.quorum_loss import default_revision_gap
     from replica.storage.snapshots.backup import BackupError, BackupReader
 
     try:
         with BackupReader(file) as reader:
-            return revision_gap_since(reader.header.created)
+            header = reader.header
+        return default_revision_gap(
+            VerifiedBackup(file).revision if header.per_key else header.revision, header.created
+        )
     except BackupError:
         return REVISION_GAP  # formatting rejects the backup next, with a better message
 

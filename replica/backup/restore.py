@@ -31,7 +31,7 @@ from replica.storage.data_directory import is_formatted, restored_name
 from replica.storage.disk.files import remove_tree, sync_directory
 from replica.storage.errors import StorageError
 from replica.storage.inspection import shared_lock
-from replica.storage.quorum_loss import revision_gap_since
+from replica.storage.quorum_loss import default_revision_gap
 from replica.storage.snapshots.backup import BackupError
 
 from .summary import BackupSummary
@@ -80,7 +80,7 @@ def restore_replica(
         backup = VerifiedBackup(file)
         cluster = _derive_identity(backup, config, label)
         config = msgspec.structs.replace(config, cluster=cluster, data=str(data), bootstrap=True, join=False)
-        gap = revision_gap_since(backup.header.created) if revision_gap is None else revision_gap
+        gap = default_revision_gap(backup.revision, backup.header.created) if revision_gap is None else revision_gap
         seed = Seed(backup, cluster, spec, gap, propose_gap=len(config.members) > 1)
         with exclusive():
             previous = _write(config, seed, replace=replace)

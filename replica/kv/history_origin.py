@@ -5,7 +5,11 @@ with them. Reusing those numbers would make a watch skip changes, or confuse an 
 history restarts far above any number that can have been issued. Earlier revisions become unreadable, and old sessions
 are recognised by their IDs.
 
-etcd does the same when a snapshot is restored with ``--bump-revision`` and ``--mark-compacted``.
+A backup knows nothing of the restores that came after it, so by default only the clock can order them. A history then
+starts at the *clock revision*: the microseconds since 1970. No cluster writes that fast, so every earlier history has
+stayed below it. It is less than 2^53, and so exact in JSON, until the year 2255.
+
+etcd skips revisions too when a snapshot is restored with ``--bump-revision`` and ``--mark-compacted``.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from .operations import REVISION_MAX
 from .store import Reader, Store
 
 REVISION_GAP: Final = 1_000_000_000
-"""The minimum number of revisions, session IDs and lease IDs to skip."""
+"""The minimum number of session IDs and lease IDs to skip, and of revisions if the clock is of no use."""
 
 REVISIONS_PER_S: Final = 1_000_000
 """More than any cluster writes in a second."""
@@ -41,11 +45,16 @@ class HistoryOrigin(msgspec.Struct, frozen=True, array_like=True):
 
 
 def gap_after(seconds: float) -> int:
-    """Return the revisions to skip if the old cluster may have kept writing for ``seconds``.
-
-    A later restore of the same backup thus starts above everything that an earlier restore has issued.
-    """
+    """Return the revisions to skip if the old cluster may have kept writing for ``seconds``."""
     return REVISION_GAP + int(max(0.0, seconds)) * REVISIONS_PER_S
+
+
+def gap_to(clock_revision: int, revision: int, otherwise: int) -> int:
+    """Return the gap from ``revision`` to the clock revision; ``otherwise`` for a history that is ahead of the clock.
+
+    There is no minimum: it would put this history ahead of the clock, and so above that of the next restore.
+    """
+    return clock_revision - revision if revision < clock_revision else otherwise
 
 
 def origin_after(revision: int, gap: int, cluster: str) -> HistoryOrigin:

@@ -20,6 +20,7 @@ forget each other's disk histories and keep only the disk IDs.
 from __future__ import annotations
 
 import datetime as dt
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -30,7 +31,7 @@ from replica.consensus.interface import Configuration, ConfigurationError, Proto
 from replica.consensus.interface import validate_configuration as validate
 from replica.consensus.membership import quorums_of
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
-from replica.kv.history_origin import gap_after
+from replica.kv.history_origin import REVISIONS_PER_S, gap_after, gap_to
 from replica.storage.snapshots.format import write_layered_snapshot
 
 from .data_directory import DataDirectory, Identity, base_name, open_directory, upgrade_format
@@ -43,8 +44,18 @@ from .snapshots.store import SnapshotStore
 from .verification import verify_in_child
 
 
+def clock_revision() -> int:
+    """Return the revision at which a history that is restored or recovered now starts by default."""
+    return int(time.time() * REVISIONS_PER_S)
+
+
+def default_revision_gap(revision: int, created: str) -> int:
+    """Return how many revisions a restore skips after a backup that was taken at ``revision`` and ``created``."""
+    return gap_to(clock_revision(), revision, revision_gap_since(created))
+
+
 def revision_gap_since(created: str) -> int:
-    """Return how many revisions to skip after data that was created at ``created`` (ISO 8601).
+    """Return more revisions than can have been written since ``created`` (ISO 8601).
 
     An invalid or empty date counts as arbitrarily old.
     """
@@ -52,7 +63,7 @@ def revision_gap_since(created: str) -> int:
         then = dt.datetime.fromisoformat(created).astimezone(dt.UTC)
     except ValueError:
         then = dt.datetime.fromtimestamp(0, dt.UTC)
-    return gap_after((dt.datetime.now(dt.UTC) - then).total_seconds())
+    return gap_after(time.time() - then.timestamp())
 
 
 def require_recoverable(spec: ProtocolSpec) -> None:
@@ -137,8 +148,8 @@ def force_new_cluster(
 ) -> Configuration:
     """Convert a stopped replica's data directory to the new ``cluster`` of the survivors; return its configuration.
 
-    Under a total order, the history continues ``revision_gap`` revisions later. The default exceeds everything that can
-    have been written since the directory was formatted. ``dry_run`` only makes the checks.
+    Under a total order, the history continues ``revision_gap`` revisions later. By default it continues at
+    `clock_revision`. ``dry_run`` only makes the checks.
 
     After a crash no replica starts on the directory, and repeating the call completes it. Raises `StorageError` or
     `ConfigurationError`, and then nothing has changed.
@@ -168,8 +179,7 @@ def force_new_cluster(
                 peers = [log.peer_disk_writes(peer, PeerDisk(known.disk)) for peer, known in log.peers.items()]
                 writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, MANIFEST_KEY, manifest)]
                 if spec.capabilities.total_order:
-                    gap = revision_gap_since(before.created) if revision_gap is None else revision_gap
-                    writes.append(Put(META_TABLE, RECOVERED_KEY, ForcedRecovery(cluster, gap)))
+                    writes.append(Put(META_TABLE, RECOVERED_KEY, _recovery_record(after, revision_gap)))
                 log.commit([writes, *peers])
         finally:
             log.close()
@@ -177,6 +187,12 @@ def force_new_cluster(
         Marker.DIVERGED.clear(directory.path)
         write_file(directory.path / "FORMAT", msgspec.json.encode(after))
         return manifest.configuration
+
+
+def _recovery_record(identity: Identity, revision_gap: int | None) -> ForcedRecovery:
+    if revision_gap is not None:
+        return ForcedRecovery(identity.cluster, revision_gap)
+    return ForcedRecovery(identity.cluster, revision_gap_since(identity.created), clock_revision())
 
 
 def _open_log(directory: DataDirectory, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:

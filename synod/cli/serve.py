@@ -74,6 +74,7 @@ def serve(check_config: bool, **flags: Any) -> None:
         if problems := list(file_problems(config)):
             fail("; ".join(problems), USAGE)
         click.echo(f"the configuration of replica {config.replica} of cluster {config.cluster!r} is valid")
+        warn_of_weak_options(config)
         return
     if config.log.format == "json":
         # gRPC's own log lines would corrupt the JSON log; its errors reach us anyway.
@@ -104,6 +105,15 @@ def format_command(**flags: Any) -> None:
         fail(error, error.exit_status)
     summary = f"formatted {config.data} for replica {identity.replica} of cluster {identity.cluster!r}"
     click.echo(printable(f"{summary}, disk {identity.disk}"))
+    warn_of_weak_options(config)
+
+
+def warn_of_weak_options(config: Any) -> None:
+    """Warn of each option that weakens a guarantee. A running replica logs the same."""
+    from replica.node.weak_options import describe_weak_options
+
+    for warning in describe_weak_options(config):
+        click.echo(f"Warning: {warning}", err=True)
 
 
 def _load(flags: dict[str, Any]) -> Any:

@@ -22,6 +22,7 @@ from replica.consensus.interface import Yield
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.objects import ObjectDigest
 from replica.kv.retention import Retention
+from replica.node import weak_options
 from replica.node.availability import Condition
 from replica.node.clients.callers import name_caller
 from replica.node.clients.single_sign_on import SingleSignOn
@@ -143,6 +144,8 @@ class AdminService(wire.AdminServicer):
         reply.ready = not reply.problem
         for problem in engine.health.problems:
             reply.health.add(check=problem.check, message=problem.message, blocking=problem.blocking)
+        for warning in self._links.weak_options:
+            reply.health.add(check=weak_options.CHECK, message=warning)
         reply.drained = Condition.DRAINED in engine.availability
         reply.feature_level, reply.supported_feature_level = engine.features.level, SUPPORTED_LEVEL
         reply.advertised_feature_level, reply.held_feature_level = engine.features.own, engine.features.held

@@ -31,6 +31,7 @@ from replica.node.config.shared import protections_of
 from replica.node.engine import Engine
 from replica.node.errors import CannotListen
 from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.node.weak_options import describe_weak_quorums, describe_weak_settings
 from replica.peering.admission import Admission
 from replica.peering.handshake import HandshakeValidator
 from replica.rpc import Call, RpcError, Status
@@ -73,6 +74,8 @@ class PeerLinks:
         """Serves the gateways of other replicas."""
         self.handshakes: dict[ReplicaId, PeerHandshake] = {}
         """The latest accepted handshake of each member."""
+        self.weak_options: list[str] = []
+        """The warnings about options that weaken a guarantee in the current epoch."""
         self.decode: Callable[[bytes], Any] = _reject_message
         """Decodes a message of the current epoch."""
         self.founding_options: dict[str, str] = {}
@@ -167,6 +170,15 @@ class PeerLinks:
             members=list(configuration.replicas),
             applied=engine.state.progress,
         )
+        self._warn_of_weak_options(configuration)
+
+    def _warn_of_weak_options(self, configuration: Configuration) -> None:
+        engine, logged = self._engine, self.weak_options
+        spec = engine.protocols.find(configuration.protocol)
+        self.weak_options = describe_weak_settings(engine.config) + describe_weak_quorums(spec, configuration)
+        for warning in self.weak_options:
+            if warning not in logged:
+                engine.log.warning("an option weakens a guarantee", problem=warning)
 
     def connect(self) -> None:
         """Keep a connection to each member's current address."""

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 
+from replica.consensus.interface import Reject
 from replica.consensus.registry import find_protocol
+from replica.kv.batches import decode_results
+from replica.kv.history_origin import gap_to
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
-from replica.kv.operations import BeginAnew
+from replica.kv.operations import SYSTEM_PREFIX, BeginAnew, Get
 from replica.kv.steps import finish
 from replica.kv.store import Store
 from replica.node.availability import Condition
@@ -129,10 +133,16 @@ class ReplicaStorage:
         if (recovered := self.pending_recovery()) is not None:
             engine.availability.set(Condition.RECOVERING)
             if engine.running and engine.driver.status().accepting:
-                engine.propose_system([BeginAnew(recovered.cluster, recovered.revision_gap)])
+                # The gap depends on the revision after the whole log, which may hold an earlier recovery's gap.
+                engine.propose_system([Get(SYSTEM_PREFIX)], partial(self._propose_origin, recovered))
         elif Condition.RECOVERING in engine.availability:
             engine.log.info("started a new history", revision=engine.state.machine.compacted)
             engine.availability.clear(Condition.RECOVERING)
+
+    def _propose_origin(self, recovered: ForcedRecovery, outcome: bytes | Reject) -> None:
+        if not isinstance(outcome, Reject):
+            gap = gap_to(recovered.clock_revision, decode_results(outcome, 1)[0].revision, recovered.revision_gap)
+            self._engine.propose_system([BeginAnew(recovered.cluster, gap)])
 
     def invalidate_state(self, reason: str) -> None:
         """Stop reading and committing the state, and mark it to be rebuilt at the next start."""

@@ -78,6 +78,8 @@ class ForcedRecovery(Record, frozen=True, tag=7):
     cluster: str
     """The name of the new cluster."""
     revision_gap: int
+    clock_revision: int = 0
+    """If the store is below this revision, it skips to it instead (`replica.kv.history_origin`)."""
 
 
 class FeatureLevels(Record, frozen=True, tag=8):
