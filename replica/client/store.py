@@ -652,9 +652,12 @@ class AsyncStore:
         """Reset the TTL of the lease with this id. Raises `LeaseUnknown`.
 
         The response may wait behind the results of this store's reads. If a renewal times out there, the next ones
-        take a second connection. So keep ``timeout_s`` to a third of the TTL and try again, as `lease` does.
+        take a second connection. So keep ``timeout_s`` to a third of the TTL and try again.
         """
-        renewal = KeepAlive(as_int(lease, "lease"))
+        return self._renew(KeepAlive(as_int(lease, "lease")), timeout_s)
+
+    def _renew(self, renewal: KeepAlive, timeout_s: float | None, /, *, is_late: bool = False) -> Future[LeaseGranted]:
+        self._are_renewals_delayed |= is_late
         if (connection := self._connection_for_renewals()) is None:
             renewed = self.execute(renewal, timeout_s=timeout_s)
         else:
@@ -818,10 +821,13 @@ class AsyncStore:
         return self._main
 
     def _connection_for_renewals(self) -> Connection | None:
-        """Return a second connection if a transfer on the first delays renewals. Raises `Closed`."""
-        if not (self._are_renewals_delayed and self._connection().is_transferring):
+        """Return a second connection if a transfer or a rate limit on the first delays renewals. Raises `Closed`."""
+        first, second = self._connection(), self._renewals
+        if not (first.is_throttled or (self._are_renewals_delayed and first.is_transferring)):
             self._are_renewals_delayed = False
             return None
+        if second is not None and second.is_throttled and not second.engine.attached:
+            return None  # the replica refuses this client a further stream
         if self._renewals is None:
             self._renewals = self._connect(follow_leader=True)
         return self._renewals

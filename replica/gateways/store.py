@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.errors import Closed, Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
-from replica.client.session.connection import Connection, Waiter
+from replica.client.session.connection import Connection, TrackedWrite, Waiter
 from replica.consensus.interface import Configuration
 from replica.kv.history import History
 from replica.kv.importer import IMPORTING
@@ -228,6 +228,14 @@ class Store:
         waiter, operation = self._on_behalf(outcome, operation, grant)
         self._connected().submit(operation, REQUEST_TIMEOUT_S, waiter)
         return outcome
+
+    def write_tracked(self, operation: AnyOperation, grant: Grant | None) -> TrackedWrite:
+        """Submit a write whose outcome is needed even after its timeout, in order to undo it."""
+        if grant is not None:
+            operation = self.authorizer.on_behalf(grant, operation)
+        write = TrackedWrite(operation, asyncio.get_running_loop())
+        self._connected().submit(operation, REQUEST_TIMEOUT_S, write)
+        return write
 
     def put_for(self, waiter: Waiter, put: Put, grant: Grant | None, *, alone: bool) -> None:
         """Submit a put without a future. ``alone``: no other write is likely to follow. Raises `SynodError`."""

@@ -59,6 +59,7 @@ from .operations import (
     RaiseFeatureLevel,
     Range,
     ReadOperation,
+    ReleaseClaim,
     RemoveLogin,
     RemoveSignIn,
     RevokeLease,
@@ -109,6 +110,7 @@ _payloads: Final = msgspec.msgpack.Decoder(Payload)
 _parts: Final = msgspec.msgpack.Decoder(_Parts)
 _client_batches: Final = msgspec.msgpack.Decoder(list[ClientOperation])
 _gateway_batches: Final = msgspec.msgpack.Decoder(list[ClientOperation | OnBehalf])
+_renewals: Final = msgspec.msgpack.Decoder(list[KeepAlive])
 _reads: Final = msgspec.msgpack.Decoder(list[ReadOperation])
 _results: Final = msgspec.msgpack.Decoder(list[AnyResult])
 _raw_results: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -296,6 +298,14 @@ def _unparsable(what: str, error: Exception) -> MalformedOperation:
     return UnparsableOperation(f"{what} cannot be parsed: {error}")
 
 
+def only_renews(operations: bytes) -> bool:
+    """Return True if an encoded batch consists of renewals of leases. Decoding stops at the first other operation."""
+    try:
+        return bool(_renewals.decode(operations))
+    except _DECODE_ERRORS:
+        return False
+
+
 def only_removes(operations: Sequence[AnyOperation]) -> bool:
     """Return True if the operations eventually free space.
 
@@ -345,6 +355,7 @@ _REMOVING: Final = (
     GrantLease,
     KeepAlive,
     RevokeLease,
+    ReleaseClaim,
     DescribeLease,
     ListLeases,
     AbortImport,
@@ -446,5 +457,5 @@ class _FootprintBuilder:
                 self.ranges[_EVERYTHING] = None
             case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():
                 self.written_ranges[_EVERYTHING] = None
-            case GrantLease() | KeepAlive() | RevokeLease() | ImportOperationBase():
+            case GrantLease() | KeepAlive() | RevokeLease() | ReleaseClaim() | ImportOperationBase():
                 self.written_ranges[_EVERYTHING] = None

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from . import ranges
-from .features import BASE_LEVEL, LEVEL_7
+from .features import BASE_LEVEL, LEVEL_7, LEVEL_8
 from .history import History
 from .operations import (
     DELETE_RANGE_KEYS_MAX,
@@ -51,6 +51,7 @@ from .operations import (
     Put,
     Range,
     Ranged,
+    ReleaseClaim,
     RevokeLease,
     Simple,
     Transacted,
@@ -160,6 +161,8 @@ class Evaluation(OperationChecks):
                 result = self._compact(operation)
             elif isinstance(operation, RevokeLease):
                 result = yield from self._revoke(operation)
+            elif isinstance(operation, ReleaseClaim):
+                result = self._release_claim(operation)
             elif isinstance(operation, LeaseOperationBase):
                 result = self._lease(operation)
             elif isinstance(operation, _INTERVAL):
@@ -170,6 +173,8 @@ class Evaluation(OperationChecks):
             return Failed(history.revision, failure.code, failure.message, failure.detail)
         if self._draft:
             yield from history.write(self._draft)
+        if isinstance(operation, Transaction) and operation.then:
+            self._claim(operation.then[0])
         return result
 
     # ---------------------------------------------------------------------------------------------------- operations
@@ -371,11 +376,12 @@ class Evaluation(OperationChecks):
                 if wanted in leases:
                     raise OperationFailed(Failure.LEASE_EXISTS, f"a lease {wanted} exists already; nothing was changed")
                 key_bound = operation.key_bound and self._history.feature_level >= LEVEL_7
-                granted = leases.grant(ttl_ms, wanted, key_bound=key_bound)
+                record_grant = self._history.feature_level >= LEVEL_8
+                granted = leases.grant(ttl_ms, wanted, key_bound=key_bound, record_grant=record_grant)
                 result = KeyBoundLeaseGranted if key_bound else LeaseGranted
                 return result(revision, granted, ttl_ms, leases.require(granted).renewal)
-            case KeepAlive(lease):
-                self._check_lease(lease, keys=False)
+            case KeepAlive(lease, grant):
+                self._check_lease(lease, keys=False, grant=grant)
                 renewed = leases.renew(lease)
                 return LeaseGranted(revision, lease, renewed.ttl_ms, renewed.renewal)
             case DescribeLease(lease, names):
@@ -390,9 +396,10 @@ class Evaluation(OperationChecks):
 
     def _revoke(self, operation: RevokeLease) -> Steps[LeaseRevoked]:
         leases, lease = self._history.leases, operation.lease
-        self._check_lease(lease, keys=False)
+        self._check_lease(lease, keys=False, grant=operation.grant)
         renewal = leases.require(lease).renewal
-        if operation.if_renewal not in {None, renewal}:
+        is_identified = operation.grant and leases.require(lease).grant
+        if not is_identified and operation.if_renewal not in {None, renewal}:
             raise OperationFailed(
                 Failure.LEASE_RENEWED,
                 f"lease {lease} was renewed since: renewal {renewal} is the last one; nothing was changed",
@@ -406,6 +413,21 @@ class Evaluation(OperationChecks):
         if lease in leases:  # a key-bound lease has ended with its keys
             leases.remove(lease)
         return LeaseRevoked(self._history.revision, len(keys))
+
+    def _claim(self, first: Simple) -> None:
+        """Count the claim of an applied transaction whose ``then`` begins with ``first`` (`replica.kv.claims`)."""
+        history = self._history
+        if type(first) is Put and first.lease and history.feature_level >= LEVEL_8:
+            item = history.latest(first.key)
+            if item is not None and item.lease:
+                history.leases.claims.add(item, created=item.create_revision == self._revision)
+
+    def _release_claim(self, operation: ReleaseClaim) -> Deleted:
+        self._check_writable(operation.key)
+        item, claims = self._current(operation.key), self._history.leases.claims
+        if item is not None and item.create_revision == operation.create_revision and claims.release(item):
+            return self._delete(Delete(operation.key))
+        return Deleted(self._now)
 
     def _describe(self, lease: int, *, names: bool) -> LeaseDescribed:
         leases = self._history.leases
@@ -430,10 +452,10 @@ class Evaluation(OperationChecks):
         self._history.meter.bytes += 4 * size
         return size
 
-    def _check_lease(self, lease: int, *, keys: bool = True) -> None:
-        """Check that the lease exists and, with ``keys``, can take one more key."""
+    def _check_lease(self, lease: int, *, keys: bool = True, grant: int = 0) -> None:
+        """Check that the lease exists, stems from ``grant`` and, with ``keys``, can take one more key."""
         known = self._history.leases.get(lease)
-        if known is None:
+        if known is None or (grant and known.grant not in {0, grant}):
             raise OperationFailed(
                 Failure.LEASE_UNKNOWN,
                 f"there is no lease {lease}: it expired, was revoked or never was; nothing was changed",

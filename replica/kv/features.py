@@ -12,6 +12,7 @@ refused before it is proposed (`replica.node.peers.features`).
     5      explicit roles, single sign-on, logging out, and strict rules for leases
     6      suspensions, blocks and lasting removals for the users of single sign-on; relays in VPaxos and WanKeeper
     7      a membership change names the next leader; key-bound leases; the source of a person's groups
+    8      claims on the keys of locks; a lease records its grant
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -42,6 +43,7 @@ from .operations import (
     Put,
     RaiseFeatureLevel,
     Range,
+    ReleaseClaim,
     SelfServiceOperation,
     Transaction,
     Unchanged,
@@ -56,8 +58,9 @@ LEVEL_4: Final = 4
 LEVEL_5: Final = 5
 LEVEL_6: Final = 6
 LEVEL_7: Final = 7
+LEVEL_8: Final = 8
 
-SUPPORTED_LEVEL: Final = LEVEL_7
+SUPPORTED_LEVEL: Final = LEVEL_8
 """The highest level that this release supports."""
 
 BASE_KEY_BYTES_MAX: Final = 250
@@ -69,6 +72,7 @@ OPERATION_LEVELS: Final[Mapping[type, int]] = {
     **dict.fromkeys(get_args(SelfServiceOperation), LEVEL_4),
     **dict.fromkeys(get_args(Level5Operation), LEVEL_5),
     **dict.fromkeys(get_args(Level6Operation), LEVEL_6),
+    ReleaseClaim: LEVEL_8,
 }
 """The operations that the base level lacks, with the level that introduces each."""
 

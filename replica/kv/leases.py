@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from .claims import Claims
 from .layout import LEASED, LEASES, REVISION_BYTES, decode_record, pack_revision
 from .operations import LEASES_MAX
 from .store import Store
@@ -34,10 +35,14 @@ class Lease(msgspec.Struct, array_like=True):
     renewal: int
     keys: int = 0
     key_bound: bool = False
+    grant: int = 0
+    """The ``renewal`` of its grant, which tells it from other leases with its ID. 0 below feature level 8."""
 
     def to_record(self) -> tuple[int, ...]:
-        """Return the stored fields. An ordinary lease has those of earlier releases, so that digests agree."""
+        """Return the stored fields. Unused ones are left out, so that digests agree with earlier releases."""
         record = (self.ttl_ms, self.renewal, self.keys)
+        if self.grant:
+            return (*record, self.key_bound, self.grant)
         return (*record, True) if self.key_bound else record
 
 
@@ -60,6 +65,7 @@ class Leases:
 
     def __init__(self, store: Store, *, leases_max: int = LEASES_MAX) -> None:
         self._store = store
+        self.claims = Claims(store)
         self.maximum = leases_max
         """Leases that may exist at once."""
         self.reload()
@@ -118,7 +124,7 @@ class Leases:
         """Return up to ``limit`` IDs greater than ``after``, ascending."""
         return sorted(filter(after.__lt__, self._leases))[:limit]
 
-    def grant(self, ttl_ms: int, lease: int, *, key_bound: bool = False) -> int:
+    def grant(self, ttl_ms: int, lease: int, *, key_bound: bool = False, record_grant: bool = False) -> int:
         """Create a lease with the unused ID ``lease``, or for 0 with the next unused one. Return the ID."""
         counters = self._counters
         if not lease:
@@ -126,7 +132,8 @@ class Leases:
             while counters.lease in self._leases:
                 counters.lease += 1
             lease = counters.lease
-        self._leases[lease] = Lease(ttl_ms, self._next_renewal(), key_bound=key_bound)
+        renewal = self._next_renewal()
+        self._leases[lease] = Lease(ttl_ms, renewal, key_bound=key_bound, grant=renewal if record_grant else 0)
         self._mark_renewed(lease)
         return lease
 

@@ -301,6 +301,10 @@ class KeepAlive(LeaseOperationBase, frozen=True, gc=False, tag=12):
     """Renew a lease: restart its TTL and give it a new ``renewal`` number."""
 
     lease: Number
+    grant: Number = 0
+    """The ``renewal`` number of the grant that is meant, or 0 for any. A later lease with the same ID then counts as
+    unknown. This is ignored for a lease that was granted below feature level 8, which does not record its grant.
+    """
 
 
 class RevokeLease(LeaseOperationBase, frozen=True, gc=False, tag=13):
@@ -311,6 +315,18 @@ class RevokeLease(LeaseOperationBase, frozen=True, gc=False, tag=13):
 
     lease: Number
     if_renewal: Number | None = None
+    grant: Number = 0
+    """As for `KeepAlive`. Where it is not ignored, it takes the place of ``if_renewal``."""
+
+
+class ReleaseClaim(LeaseOperationBase, frozen=True, gc=False, tag=18):
+    """Give up one claim on the key that was created at ``create_revision``, and delete the key with its last claim.
+
+    It is not idempotent. `replica.kv.claims` defines claims.
+    """
+
+    key: Key
+    create_revision: Number
 
 
 class DescribeLease(LeaseOperationBase, frozen=True, gc=False, tag=14):
@@ -674,12 +690,13 @@ AnyOperation: TypeAlias = (
     | RevokeLease
     | DescribeLease
     | ListLeases
+    | ReleaseClaim
     | ImportOperation
     | AuthOperation
     | OnBehalf
 )
 
-LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease | ListLeases
+LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease | ListLeases | ReleaseClaim
 
 ClientOperation: TypeAlias = (
     Put

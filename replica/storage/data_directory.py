@@ -33,6 +33,7 @@ is finalized (`replica.storage.upgrade`). The version never falls.
     9       likewise for level 5
     10      likewise for level 6
     11      likewise for level 7
+    12      likewise for level 8
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 11
+FORMAT_VERSION: Final = 12
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 COMPATIBLE_FORMAT: Final = 6

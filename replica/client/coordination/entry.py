@@ -43,7 +43,6 @@ from replica.kv.operations import (
     Compare,
     Delete,
     Put,
-    RevokeLease,
     Transacted,
     Transaction,
 )
@@ -332,7 +331,7 @@ class QueueEntry:
             await asyncio.wait([self._joining])
         timeout_s = self._store.options.timeout_s
         if self._owns_lease and self.lease is not None:
-            revoked = await cleanup.remove(self.key, RevokeLease(self.lease.id), timeout_s)
+            revoked = await cleanup.remove(self.key, self.lease._revocation(), timeout_s)
             was_present = revoked is not None and revoked.count > 0
         elif self.token:
             was_present = (await cleanup.remove(self.key, self._deletion(self.token), timeout_s)).succeeded
@@ -343,7 +342,8 @@ class QueueEntry:
 
     def _undo_enqueue(self, done: Transacted | None) -> Transaction | Delete | None:
         if done is None:
-            return Delete(self.key)  # no other entry can have this key before the removal has finished
+            # No other entry can have this key before the removal has finished, unless its lease's id is granted again.
+            return None if self.lease is not None and self.lease._has_chosen_id else Delete(self.key)
         return self._deletion(done.revision) if done.succeeded else None
 
     def _deletion(self, token: int) -> Transaction:

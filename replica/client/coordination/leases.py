@@ -4,6 +4,9 @@ The client considers a lease held until one TTL after its last successful renewa
 counting later, so it never expires a lease that the holder still considers valid, provided both clocks run at the same
 rate. `check` reads the clock, so a holder that was stopped or suspended detects the loss even before its timers fire.
 For safety that does not depend on clocks, use fencing tokens (`replica.client.coordination.locks`).
+
+Once a lease has ended, another client may be granted its id. So renewals and the revocation name the grant that they
+mean. Below feature level 8 the cluster ignores that, and a chosen id is revoked only at a renewal known to be ours.
 """
 
 from __future__ import annotations
@@ -13,14 +16,14 @@ import logging
 import os
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
-from math import isfinite
+from math import inf, isfinite
 from typing import Any, Final, Protocol, Self
 
 from replica.client.arguments import SECONDS_MAX, as_bool, as_callable, as_int, as_optional_timeout, as_seconds
 from replica.client.coordination.cleanup import Cleanup, WriteStore, confirm
-from replica.client.errors import Closed, InvalidArgument, LeaseLost, LeaseUnknown, SynodError
+from replica.client.errors import Closed, ConditionFailed, InvalidArgument, LeaseLost, LeaseUnknown, SynodError
 from replica.client.options import Options
-from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, LeaseGranted, RevokeLease
+from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, KeepAlive, LeaseGranted, RevokeLease
 from replica.system.platforms import now
 
 logger = logging.getLogger("replica.client")
@@ -30,6 +33,8 @@ RENEWALS: Final = 3
 
 RETRY_S: Final = 0.1
 """Delay before retrying a failed renewal."""
+
+TIMER_RESOLUTION_S: Final = 0.001
 
 
 class LeaseStore(WriteStore, Protocol):
@@ -41,8 +46,10 @@ class LeaseStore(WriteStore, Protocol):
     def _cleanup(self) -> Cleanup:
         """Return the pending removals of the running event loop. Raises `Closed`."""
 
-    def renew_lease(self, lease: int, /, *, timeout_s: float | None) -> asyncio.Future[LeaseGranted]:
-        """Reset the TTL of a lease. Raises `LeaseUnknown`."""
+    def _renew(
+        self, renewal: KeepAlive, timeout_s: float | None, /, *, is_late: bool = False
+    ) -> asyncio.Future[LeaseGranted]:
+        """Send a renewal. ``is_late``: the previous one has not been answered in time."""
 
 
 def keep_block_error(exc_info: tuple[object, ...]) -> AbstractContextManager[None]:
@@ -68,6 +75,7 @@ class AsyncLease:
         self.ttl_s = granted.ttl_ms / 1000
         """Time to live without a renewal, in seconds."""
         self._expires_at = sent + self.ttl_s
+        self._grant = self._renewal = granted.renewal
         self._on_lost = on_lost
         self._pid = os.getpid()
         self._lost: LeaseLost | None = None
@@ -118,13 +126,19 @@ class AsyncLease:
 
     async def keep_alive(self, *, timeout_s: float | None = None) -> None:
         """Renew the lease now. Raises `LeaseLost` if it has ended."""
+        await self._renew(as_optional_timeout(timeout_s))
+
+    async def _renew(self, timeout_s: float | None, *, is_late: bool = False) -> None:
         self.check()
         sent = now()
         try:
-            await self._store.renew_lease(self.id, timeout_s=as_optional_timeout(timeout_s))
+            renewed = await self._store._renew(KeepAlive(self.id, self._grant), timeout_s, is_late=is_late)
         except LeaseUnknown as error:
             self._mark_lost(error.reason)
             raise LeaseLost(error.reason) from None
+        if self._has_chosen_id:
+            self.check()  # after the expiry, it may be a successor that was renewed
+        self._renewal = max(self._renewal, renewed.renewal)
         self._expires_at = max(self._expires_at, sent + self.ttl_s)
 
     async def revoke(self, *, timeout_s: float | None = None) -> None:
@@ -141,9 +155,24 @@ class AsyncLease:
         if timeout_s is None:
             timeout_s = self._store.options.timeout_s
         self._mark_revoked()
-        retry_for_s = self._expires_at - now() if self._has_chosen_id else SECONDS_MAX
         cleanup = self._store._cleanup()
-        return cleanup.start(self.id, cleanup.remove(self.id, RevokeLease(self.id), timeout_s, retry_for_s))
+        return cleanup.start(self.id, self._revoke(cleanup, timeout_s))
+
+    def _revocation(self) -> RevokeLease:
+        """Return the operation that ends this lease, and spares a later one with the same id."""
+        return RevokeLease(self.id, self._renewal if self._has_chosen_id else None, self._grant)
+
+    async def _revoke(self, cleanup: Cleanup, timeout_s: float) -> None:
+        while True:
+            retry_for_s = self._expires_at - now() if self._has_chosen_id else SECONDS_MAX
+            try:
+                await cleanup.remove(self.id, self._revocation(), timeout_s, retry_for_s)
+            except ConditionFailed as renewed:
+                # The unknown renewal is of this lease if that cannot have expired yet. Else it is left to expire.
+                if self._lost is None and now() < self._expires_at:
+                    self._renewal = renewed.revision
+                    continue
+            return
 
     def _mark_revoked(self) -> None:
         self._stop()
@@ -156,28 +185,37 @@ class AsyncLease:
         self._stop()
 
     async def _renew_loop(self, *, renew: bool) -> None:
-        pause_s = self.ttl_s / RENEWALS
-        while True:
-            left_s = self._expires_at - now()
-            if left_s <= 0:
-                self._mark_lost(f"lease {self.id} was not renewed within its {self.ttl_s:g} s")
-                return
-            await asyncio.sleep(min(pause_s, left_s) if renew else left_s)
-            if not renew or now() >= self._expires_at:
-                continue
+        """Send a renewal in each interval. Earlier ones stay in flight: an answer is useful until the lease expires."""
+        interval_s = self.ttl_s / RENEWALS
+        due_at = self._expires_at - self.ttl_s + interval_s if renew else inf
+        attempts: list[asyncio.Task[None]] = []
+        try:
+            while now() < self._expires_at:
+                await asyncio.sleep(max(TIMER_RESOLUTION_S, min(due_at, self._expires_at) - now()))
+                if due_at <= now() < self._expires_at:
+                    due_at = now() + interval_s
+                    attempts = [each for each in attempts if not each.done()]
+                    attempt = self._attempt_renewal(due_at, is_late=bool(attempts))
+                    attempts.append(asyncio.create_task(attempt, name="synod-renewal"))
+            self._mark_lost(f"lease {self.id} was not renewed within its {self.ttl_s:g} s")
+        finally:
+            for each in attempts:
+                if not each.get_loop().is_closed():
+                    each.cancel()
+
+    async def _attempt_renewal(self, retry_until: float, *, is_late: bool) -> None:
+        while now() < retry_until:
             try:
-                # A response that arrives after the lease has expired is useless.
-                await self.keep_alive(timeout_s=min(self.ttl_s / RENEWALS, max(RETRY_S, self._expires_at - now())))
-                pause_s = self.ttl_s / RENEWALS
+                await self._renew(min(self.ttl_s, SECONDS_MAX), is_late=is_late)
             except LeaseLost as error:
                 self._mark_lost(error.reason)
-                return
             except Closed:
                 self._mark_lost(f"lease {self.id} is no longer renewed: the store was closed")
-                return
             except SynodError as error:
                 logger.debug("lease %d was not renewed: %s", self.id, error)
-                pause_s = min(RETRY_S, self.ttl_s / RENEWALS)
+                await asyncio.sleep(RETRY_S)
+                continue
+            return
 
     def _mark_lost(self, reason: str) -> None:
         if self._lost is not None or self._revoked:

@@ -17,18 +17,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from threading import Thread
 from typing import Any, Final, Protocol, Self
 
 from replica.client.arguments import as_optional_timeout
 from replica.client.coordination.cleanup import confirm
-from replica.client.coordination.entry import Deadline, QueueEntry, QueueStore, State
+from replica.client.coordination.entry import Deadline, QueueEntry, State
 from replica.client.coordination.leases import AsyncLease, keep_block_error
+from replica.client.coordination.observer import LeaderObserver, ObservedStore, leader_of
 from replica.client.errors import (
     Closed,
-    Compacted,
     ConditionFailed,
     InvalidArgument,
     LeadershipLost,
@@ -37,7 +36,6 @@ from replica.client.errors import (
     NotAcquired,
 )
 from replica.client.ranges import Text, as_bytes
-from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     Compare,
     Condition,
@@ -61,14 +59,11 @@ TTL_S: Final = 10.0
 """Default lease TTL: how long a dead holder blocks the others."""
 
 
-class LockStore(QueueStore, Protocol):
+class LockStore(ObservedStore, Protocol):
     """The store methods that locks and elections need."""
 
     def value(self, value: Text, /) -> bytes:
         """Convert a value to bytes. Raises `TooLarge`."""
-
-    def watch(self, prefix: Text, /, *, revision: int) -> AsyncWatch:
-        """Watch changes from ``revision`` on."""
 
     def transaction(
         self,
@@ -313,52 +308,12 @@ class AsyncElection(Contender):
 
     async def leader(self) -> KeyValue | None:
         """Return the leader's key and value (``create_revision`` is its token), or None if there is no leader."""
-        leader, _ = await _read_leader(self._store, self._prefix)
-        return leader
+        return leader_of(await self._store.range(self._prefix).all())
 
     def observe(self) -> AsyncIterator[KeyValue | None]:
         """Yield the current `leader`, then every change of leader or value.
 
-        Rapid changes may be coalesced into the last one. The iterator continues after a cancelled or failed wait.
+        It skips changes only if they were compacted before it read them, and then goes on with the current leader.
+        The iterator continues after a cancelled or failed wait.
         """
         return LeaderObserver(self._store, self._prefix)
-
-
-class LeaderObserver(AsyncGenerator[KeyValue | None, None]):
-    """The iterator of `AsyncElection.observe`. A generator function would end at the first cancelled wait."""
-
-    def __init__(self, store: LockStore, prefix: bytes) -> None:
-        self._store = store
-        self._prefix = prefix
-        self._seen: KeyValue | None = None
-        self._revision: int | None = None
-        """The revision of the last read."""
-        self._closed = False
-
-    async def asend(self, _value: None, /) -> KeyValue | None:
-        """Wait for a leader or a value that differs from the last one returned."""
-        while not self._closed:
-            is_first = self._revision is None
-            if self._revision is not None:
-                async with self._store.watch(self._prefix, revision=self._revision + 1) as watch:
-                    with suppress(Compacted):
-                        await watch.next()
-            leader, self._revision = await _read_leader(self._store, self._prefix)
-            if is_first or leader != self._seen:
-                self._seen = leader
-                return leader
-        raise StopAsyncIteration
-
-    async def athrow(self, error: Any, _value: Any = None, _traceback: Any = None, /) -> KeyValue | None:
-        """End the iteration and raise ``error``."""
-        self._closed = True
-        raise error
-
-
-async def _read_leader(store: LockStore, prefix: bytes) -> tuple[KeyValue | None, int]:
-    found = store.range(prefix)
-    return min(await found.all(), key=_create_revision, default=None), found.revision or 0
-
-
-def _create_revision(item: KeyValue) -> int:
-    return item.create_revision

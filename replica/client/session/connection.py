@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol, overload
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, Unavailable, error_of
 from replica.client.session.batching import LARGE_BATCH
-from replica.client.session.engine import SessionEngine
+from replica.client.session.engine import OVERLOAD_PAUSE_MAX_S, SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX, SlidingDeadline
 from replica.client.session.nearest import NearestReplica
 from replica.client.session.pings import Pings
@@ -205,6 +205,11 @@ class Connection:
     def is_transferring(self) -> bool:
         """True if results of reads, or parts of a large frame, have just crossed the stream."""
         return self._loop.time() - max(self.engine.read_at, self.engine.writes.transfer_at) < TRANSFER_IDLE_S
+
+    @property
+    def is_throttled(self) -> bool:
+        """True if the replica has just refused a request for overload. Sending then pauses, and the window may fill."""
+        return self._loop.time() - self.engine.overloaded_at < 2 * OVERLOAD_PAUSE_MAX_S
 
     @property
     def reachable_endpoints(self) -> Sequence[str]:

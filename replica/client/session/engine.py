@@ -132,6 +132,8 @@ class SessionEngine(Generic[T]):
         self._goodbye_pending = False
         self._paused_until = 0.0
         self._overload_pauses = 0
+        self.overloaded_at = -inf
+        """When the replica last refused a request for overload."""
         self._last_received = 0.0
         self._silent_since: float | None = None
         """Set while the replica has not responded since an operation timed out, so that its silence spans retries."""
@@ -420,6 +422,7 @@ class SessionEngine(Generic[T]):
     def _pause(self, now: float) -> None:
         ceiling = min(OVERLOAD_PAUSE_MAX_S, OVERLOAD_PAUSE_FIRST_S * 2.0 ** min(self._overload_pauses, 10))
         self._overload_pauses += 1
+        self.overloaded_at = now
         self._paused_until = now + ceiling * (0.5 + 0.5 * self._jitter())
 
     def _closing(self, code: int, message: str) -> None:

@@ -108,15 +108,17 @@ class AdmissionController:
             raise errors.TOO_MANY_REQUESTS.error()
         return grant
 
-    def _allow_write(self, caller: Caller, grant: Grant | None) -> bool:
+    def _allow_write(self, caller: Caller, grant: Grant | None, *, renewal: bool = False) -> bool:
         """Charge one write to the caller's rate limit. Return False if the limit is reached."""
         callers = self._store.engine.sessions.callers
-        return callers is None or not callers.rate or callers.allow_unary_write(caller.auth, caller.peer, grant)
+        if callers is None or not callers.rate:
+            return True
+        return callers.allow_unary_write(caller.auth, caller.peer, grant, renewal=renewal)
 
     async def _throttle(self, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None) -> AsyncIterator[Any]:
-        """Yield a stream's requests no faster than the caller's write rate limit."""
+        """Yield a stream's renewals no faster than the caller's rate limit for those."""
         async for request in requests:
-            while not self._allow_write(caller, grant):  # noqa: ASYNC110 - the limit refills over time
+            while not self._allow_write(caller, grant, renewal=True):  # noqa: ASYNC110 - the limit refills over time
                 await asyncio.sleep(RATE_LIMIT_POLL_S)
             yield request
 
@@ -134,7 +136,6 @@ class AdmissionController:
                 if method.rejection is not None and await anext(request, None) is not None:
                     yield method.rejection(errors.to_rpc_error(error))
                 raise
-            self._charge(method, caller, grant)
             if callers is not None:
                 client = callers.enter(caller.auth, caller.peer, grant)
                 if client.streams > streams_max:

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import Final
 
 from replica.gateways.store import Store
 from replica.kv import operations as kv
-from replica.kv.operations import prefix_end
 from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import election_pb2 as pb
 
+from .alarms import Alarms
 from .headers import Headers
+from .queue_view import QueueView, range_of
 from .ranges import from_etcd_revision, to_etcd_kv, to_etcd_revision
 from .services import Method
-from .wait_queues import WaitQueues, range_of
+from .wait_queues import WaitQueues
 
 SERVICE: Final = "v3electionpb.Election"
 
@@ -23,21 +25,22 @@ SERVICE: Final = "v3electionpb.Election"
 class ElectionService:
     """The `Election` service. Each election name has a wait queue."""
 
-    def __init__(self, store: Store, headers: Headers) -> None:
+    def __init__(self, store: Store, headers: Headers, queues: WaitQueues, alarms: Alarms) -> None:
         self._store = store
         self._headers = headers
-        self._queues = WaitQueues(store, headers)
+        self._queues = queues
+        self._alarms = alarms
 
     async def campaign(self, request: pb.CampaignRequest, grant: Grant | None) -> pb.CampaignResponse:
         """Wait until the caller is elected."""
-        entry = await self._queues.join(request.name, request.lease, request.value, grant)
-        await self._queues.wait(request.name, entry, grant)
+        entry = await self._queues.acquire(request.name, request.lease, request.value, grant)
         leader = pb.LeaderKey(name=request.name, key=entry.key, rev=to_etcd_revision(entry.created), lease=entry.lease)
         return pb.CampaignResponse(header=self._headers.now(), leader=leader)
 
     async def proclaim(self, request: pb.ProclaimRequest, grant: Grant | None) -> pb.ProclaimResponse:
         """Update the leader's value without a new election."""
         leader = _leader_of(request)
+        self._alarms.check_space()
         done = await self._as_leader(leader, kv.Put(leader.key, request.value, max(0, leader.lease)), grant)
         if not done.succeeded:
             raise RpcError(Status.UNKNOWN, "election: not leader")
@@ -58,30 +61,28 @@ class ElectionService:
 
     async def leader(self, request: pb.LeaderRequest, grant: Grant | None) -> pb.LeaderResponse:
         """Return the current leader's key."""
-        await self._store.authorize_read(grant, [range_of(request.name)])
-        found = await self._queues.first(request.name)
+        found = (await self._read_queue(request.name, grant)).first()
         if found is None:
             raise RpcError(Status.UNKNOWN, "election: no leader")
         return pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
-        """Stream the leaders' values, starting with the current one. Rapid updates may be coalesced."""
-        await self._store.authorize_read(grant, [range_of(request.name)])
-        reported = 0
-        prefix = request.name + b"/"
-        while True:
-            self._store.authorizer.check(grant, [range_of(request.name)])
-            revision = self._store.history.revision
-            changes = self._queues.changes(prefix, prefix_end(prefix), revision)
-            try:
-                found = await self._queues.first(request.name)
-                if found is not None and found.mod_revision != reported:
-                    reported = found.mod_revision
-                    yield pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
-                async for _ in changes:
-                    break
-            finally:
-                await changes.aclose()  # type: ignore[attr-defined]  # it is a generator
+        """Stream every value of every leader, from the current one on. Raises `Compacted` rather than skip one."""
+        view, reported = await self._read_queue(request.name, grant), None
+        async with aclosing(view.follow()) as changes:
+            while True:
+                self._store.authorizer.check(grant, [range_of(request.name)])
+                found = view.first()
+                if found is not None and found != reported:
+                    reported = found
+                    yield pb.LeaderResponse(header=self._headers.at(view.revision), kv=to_etcd_kv(found))
+                await anext(changes)
+
+    async def _read_queue(self, name: bytes, grant: Grant | None) -> QueueView:
+        await self._store.authorize_read(grant, [range_of(name)])
+        view = QueueView(self._store, name)
+        await view.load()
+        return view
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""

@@ -25,6 +25,7 @@ from .locks import LockService
 from .maintenance import MaintenanceService
 from .metrics import EtcdMetrics
 from .probes import Probes
+from .wait_queues import WaitQueues
 from .watch import WatchService
 
 
@@ -37,14 +38,17 @@ class Gateway:
         auth = AuthService(self.store, headers)
         self.admission = AdmissionController(self.store)
         self.alarms = Alarms(self.store, headers, peers)
-        service_types = (WatchService, LockService, ElectionService, ClusterService)
+        self._queues = WaitQueues(self.store, self.alarms)
         self.methods = [
             *auth.methods(),
             *self.alarms.methods(),
             *KVService(self.store, headers, self.alarms).methods(),
             *LeaseService(self.store, headers, self.alarms).methods(),
             *MaintenanceService(self.store, headers, lambda: nominal_leader(engine, peers)).methods(),
-            *(method for service in service_types for method in service(self.store, headers).methods()),
+            *WatchService(self.store, headers).methods(),
+            *LockService(self.store, headers, self._queues).methods(),
+            *ElectionService(self.store, headers, self._queues, self.alarms).methods(),
+            *ClusterService(self.store, headers).methods(),
         ]
         self.probes = Probes(self.store, self.alarms)
         self.routes = HttpRouter(self.store, self.methods, self.admission, self.probes)
@@ -59,5 +63,6 @@ class Gateway:
         return {"http1": None if find_spec("h11") is None else self.routes, "http2": self.routes.accept_http2}
 
     async def close(self) -> None:
-        """Close the gateway's session."""
+        """Close the gateway's session, once its failed calls have left the queues of their locks."""
+        await self._queues.close()
         await self.store.close()

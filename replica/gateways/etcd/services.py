@@ -66,7 +66,7 @@ class Method(msgspec.Struct, frozen=True):
     """The handler receives an asynchronous iterator of requests."""
     json_aliases: tuple[str, ...] = ()
     writes: bool = False
-    """The call, or each request of a stream, counts toward the caller's write rate limit."""
+    """The call counts toward the caller's write rate limit. Each request of a stream counts as a renewal."""
     open: bool = False
     """The method needs no authentication. Its handler receives the `Caller` instead of a grant."""
     rejection: Callable[[RpcError], Message] | None = None

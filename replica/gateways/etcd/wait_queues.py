@@ -2,28 +2,40 @@
 
 The keys have the format that etcd's client library uses (the name, a slash, and the lease id in hexadecimal), so the
 gateway's waiters and that library's can share a queue.
+
+A call that fails or is cancelled leaves the queue in the background. That may take effect much later, when the client
+has long repeated the call with the same lease, and holds the lock through the same key. So a call never deletes its
+key: it releases its claim on it (`replica.kv.claims`). Where it cannot, the key stays until its lease ends.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import NamedTuple
+import asyncio
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
 
+from replica.client.errors import Overloaded, PermissionDenied, StorageFull, Unauthenticated, Unavailable
+from replica.client.session.connection import TrackedWrite
 from replica.gateways.store import Store
 from replica.kv import operations as kv
-from replica.kv.operations import KeyValue, prefix_end
-from replica.node.availability import Condition
+from replica.kv.features import LEVEL_8
 from replica.node.clients.access import SYSTEM_GRANT, Grant
-from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .headers import Headers
+from .alarms import Alarms
 from .lease import grant_random_id
-from .services import SerializedMessage, retrieve_exception
-from .watch import WatchService
+from .queue_view import range_of
+from .queue_waiters import QueueWaiters
+from .services import retrieve_exception
 
 SESSION_TTL_MS = 60_000
 """TTL of the lease that is granted for a caller without one."""
+
+RETRY_S: Final = 0.5
+"""Delay before a refused release is sent again."""
+
+CLOSE_TIMEOUT_S: Final = 5.0
+"""How long a stopping replica tries to take its failed calls out of their queues. It may need an election."""
 
 
 class QueueEntry(NamedTuple):
@@ -35,100 +47,91 @@ class QueueEntry(NamedTuple):
     lease: int
 
 
-def range_of(name: bytes) -> kv.Range:
-    """Return a read of all of a queue's keys."""
-    return kv.Range(name + b"/", prefix_end(name + b"/"))
-
-
 class WaitQueues:
     """The wait queues of a store, by name."""
 
-    def __init__(self, store: Store, headers: Headers) -> None:
+    def __init__(self, store: Store, alarms: Alarms) -> None:
         self._store = store
-        self._watches = WatchService(store, headers)
+        self._alarms = alarms
+        self._waiters: dict[bytes, QueueWaiters] = {}
+        self._leaving: set[asyncio.Task[None]] = set()
 
-    async def join(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> QueueEntry:
-        """Join a queue. Each lease has at most one entry. Raises `RpcError` or `SynodError`."""
+    async def acquire(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> QueueEntry:
+        """Join a queue and wait to be first. Each lease has at most one entry. Raises `RpcError` or `SynodError`."""
         if lease < 0:
             raise errors.LEASE_NOT_FOUND.error()
         await self._store.authorizer.precheck(grant, [range_of(name)])
+        self._alarms.check_space()
+        own_lease = 0
         if not lease:
-            lease = (await grant_random_id(self._store, SESSION_TTL_MS, grant)).lease
+            lease = own_lease = (await grant_random_id(self._store, SESSION_TTL_MS, grant)).lease
         key = b"%s/%x" % (name, lease)
-        operation = kv.Transaction((kv.Compare(key, "exists", "=", 0),), (kv.Put(key, value, lease),), (kv.Get(key),))
-        done: kv.Transacted = await self._store.write(operation, grant)
-        if done.succeeded:
-            return QueueEntry(key, done.revision, lease)
-        (before,) = done.results
-        assert isinstance(before, kv.Got)
-        assert before.item is not None
-        if before.item.value != value:
-            await self._store.write(kv.Put(key, value, lease, before.item.mod_revision), grant)
-        return QueueEntry(key, before.item.create_revision, lease)
-
-    async def wait(self, name: bytes, entry: QueueEntry, grant: Grant | None) -> None:
-        """Wait until ``entry`` is first. On failure or cancellation, leave the queue. Raises `SynodError`."""
+        claim = kv.Transaction((kv.Compare(key, "exists", "=", 0),), (kv.Put(key, value, lease),), (kv.Get(key),))
+        joining = self._store.write_tracked(claim, grant)
         try:
-            grant = self._store.authorizer.outlive_login(grant)
-            while True:
-                await self._store.authorize_read(grant, [range_of(name), kv.Delete(entry.key)])
-                revision, last = self._store.history.revision, None
-                async for each in self._scan(name):
-                    if (0 if last is None else last.create_revision) < each.create_revision < entry.created:
-                        last = each
-                if last is None:
-                    break
-                await self._wait_deleted(last.key, revision)
-        except BaseException:
-            self._leave(entry)
+            try:
+                joined = await joining.reply
+            except (Unauthenticated, PermissionDenied):
+                await self._store.try_read_barrier()
+                if self._store.engine.access.required:
+                    raise
+                joining = self._store.write_tracked(claim, None)  # as in `replica.gateways.authenticated_write`
+                joined = await joining.reply
+            if not joined.succeeded and (adopted := joined.results[0].item).value != value:
+                await self._store.write(kv.Put(key, value, lease, adopted.mod_revision), grant)
+            entry = QueueEntry(key, _create_revision(joined), lease)
+            await self._wait(name, entry, self._store.authorizer.outlive_login(grant))
+        except (Exception, asyncio.CancelledError):
+            leaving = asyncio.create_task(self._leave(key, joining, own_lease))
+            self._leaving.add(leaving)
+            leaving.add_done_callback(self._leaving.discard)
+            leaving.add_done_callback(retrieve_exception)
             raise
-        if self._store.history.latest(entry.key) is None:
-            raise errors.LEASE_NOT_FOUND.error()  # the lease expired while waiting
+        return entry
 
-    async def first(self, name: bytes) -> KeyValue | None:
-        """Return the head of the queue, or None if it is empty."""
-        first = None
-        async for each in self._scan(name):
-            if first is None or each.create_revision < first.create_revision:
-                first = each
-        return first
+    async def close(self) -> None:
+        """Let the calls that have been cancelled leave their queues."""
+        await asyncio.sleep(0)  # their tasks may not have seen the cancellation yet
+        if self._leaving:
+            _, unfinished = await asyncio.wait(self._leaving, timeout=CLOSE_TIMEOUT_S)
+            for task in unfinished:
+                task.cancel()
 
-    async def _scan(self, name: bytes) -> AsyncIterator[KeyValue]:
-        prefix = name + b"/"
-        async for items in self._store.interval(prefix, prefix_end(prefix), self._store.history.revision):
-            for each in items:
-                yield each
-
-    def _leave(self, entry: QueueEntry) -> None:
-        """Delete the entry in the background. If that fails, it expires with its lease."""
-        if Condition.STOPPING in self._store.engine.availability:
-            return  # the client repeats its call at another replica, where the entry keeps its place
-        self._store.write(kv.Delete(entry.key), SYSTEM_GRANT).add_done_callback(retrieve_exception)
-
-    async def _wait_deleted(self, key: bytes, after: int) -> None:
-        """Wait until the key is deleted at a revision above ``after``."""
-        async for _ in self.changes(key, b"", after, puts=False):
-            return
-
-    async def changes(self, first: bytes, last: bytes, after: int, *, puts: bool = True) -> AsyncIterator[int]:
-        """Yield the revisions above ``after`` at which keys of an interval change."""
-
-        async def requests() -> AsyncIterator[pb.WatchRequest]:
-            create = pb.WatchCreateRequest(key=first, range_end=last, start_revision=after + 2)
-            if not puts:
-                create.filters.append(pb.WatchCreateRequest.NOPUT)
-            yield pb.WatchRequest(create_request=create)
-
-        watch = self._watches.watch(requests(), SYSTEM_GRANT)
+    async def _wait(self, name: bytes, entry: QueueEntry, grant: Grant | None) -> None:
+        await self._store.wait_applied(entry.created)
+        waiters = self._waiters.get(name)
+        if waiters is None or waiters.ended:
+            waiters = self._waiters[name] = QueueWaiters(self._store, name)
         try:
-            async for message in watch:
-                response = (
-                    pb.WatchResponse.FromString(message.data) if isinstance(message, SerializedMessage) else message
-                )
-                if response.canceled:
-                    yield self._store.history.revision  # a change may have been missed
-                    return
-                if response.events:
-                    yield response.header.revision - 1
+            await waiters.wait(entry.key, entry.created)
         finally:
-            await watch.aclose()  # type: ignore[attr-defined]  # it is a generator
+            if waiters.ended and self._waiters.get(name) is waiters:
+                del self._waiters[name]
+        await self._store.authorize_read(grant, [range_of(name), kv.Delete(entry.key)])
+        # A key that was deleted and created again is another entry, at the end of the queue.
+        current = self._store.history.latest(entry.key)
+        if current is None or current.create_revision != entry.created:
+            raise errors.LEASE_NOT_FOUND.error()
+
+    async def _leave(self, key: bytes, joining: TrackedWrite, own_lease: int) -> None:
+        """Undo a call's join, once its outcome is known. ``own_lease`` is one whose id no client has received."""
+        joined = await asyncio.shield(joining.outcome)
+        if own_lease:
+            await self._write_once(kv.RevokeLease(own_lease))
+        elif isinstance(joined, kv.Transacted) and self._store.engine.features.level >= LEVEL_8:
+            await self._write_once(kv.ReleaseClaim(key, _create_revision(joined)))
+
+    async def _write_once(self, operation: kv.AnyOperation) -> None:
+        """Send a write through any outage, but again only if it certainly had no effect."""
+        while True:
+            with suppress(Unavailable, Overloaded):
+                write = self._store.write_tracked(operation, SYSTEM_GRANT)
+                write.reply.cancel()
+                if not isinstance(await asyncio.shield(write.outcome), Unavailable | Overloaded | StorageFull):
+                    return
+            await asyncio.sleep(RETRY_S)
+
+
+def _create_revision(joined: Any) -> int:
+    """Return the create revision of the key that a join has created or adopted."""
+    return int(joined.revision if joined.succeeded else joined.results[0].item.create_revision)

@@ -177,7 +177,7 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
                     return reason
         case kv.Range() | kv.Unchanged():
             return interval_denial(rights, "read", operation.first, operation.last)
-        case kv.Add():
+        case kv.Add() | kv.ReleaseClaim():
             return _key_denial(rights, "write", operation.key) or _key_denial(rights, "read", operation.key)
         case kv.DeleteRange(first, last, previous):
             reason = interval_denial(rights, "write", first, last)

@@ -27,6 +27,7 @@ from replica.kv.operations import (
     Put,
     RaiseFeatureLevel,
     Range,
+    ReleaseClaim,
     RevokeLease,
     Transaction,
     Unchanged,
@@ -66,7 +67,7 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "a range of what has changed since a revision"
         case Put() if operation.lease:
             return "a lease"
-        case GrantLease() | KeepAlive() | RevokeLease() | DescribeLease() | ListLeases():
+        case GrantLease() | KeepAlive() | RevokeLease() | DescribeLease() | ListLeases() | ReleaseClaim():
             return "a lease"
         case DeleteRange():
             return "deleting an interval"

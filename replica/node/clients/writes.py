@@ -98,7 +98,7 @@ class Writes:
                 self._callers is not None
                 and self._callers.rate
                 and stream.caller is not None
-                and not self._callers.allow_writes(stream.caller, count)
+                and not self._callers.allow_writes(stream.caller, count, renewals=batches.only_renews(batch.operations))
             ):
                 message = f"{stream.caller.name} writes more than {self._callers.rate:g} operations a second"
                 self.refuse(stream, batch, wire.Code.OVERLOADED, message)

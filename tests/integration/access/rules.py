@@ -68,6 +68,7 @@ OPERATIONS = [
     (LEASES, kv.GrantLease(600_000)),
     (LEASES, kv.KeepAlive(LEASE)),
     (WRITE, kv.RevokeLease(LEASE)),
+    (WRITE, kv.ReleaseClaim(KEY, 1)),
     *((ANY, query) for query in (kv.ListLeases(), kv.GetAuthStatus(), kv.WhoAmI(), kv.AddLogin("1" * 64, 1.0))),
     *(
         (ANY, own)

@@ -127,7 +127,7 @@ async def test_a_stopping_leader_completes_the_calls_that_it_has_accepted(cluste
 
 
 @pytest.mark.heavy
-async def test_a_lock_waiter_keeps_its_place_through_a_drain_and_a_stop(cluster, node, channel, monkeypatch):
+async def test_a_lock_waiter_keeps_its_place_through_a_drain_and_leaves_at_a_stop(cluster, node, channel, monkeypatch):
     lock = ("Lock/Lock", lock_pb2.LockRequest(name=b"lock"), lock_pb2.LockResponse)
     await call(channel, *lock)
     waiting = asyncio.create_task(call(channel, *lock))
@@ -138,4 +138,4 @@ async def test_a_lock_waiter_keeps_its_place_through_a_drain_and_a_stop(cluster,
     with pytest.raises(RpcError):
         await waiting
     async with Channel(f"127.0.0.1:{(await cluster.leader()).client_port}") as other:
-        assert (await call(other, "KV/Range", pb.RangeRequest(key=b"l", range_end=b"m"), pb.RangeResponse)).count == 2
+        assert (await call(other, "KV/Range", pb.RangeRequest(key=b"l", range_end=b"m"), pb.RangeResponse)).count == 1

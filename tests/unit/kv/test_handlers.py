@@ -76,6 +76,6 @@ def test_every_operation_can_be_decoded():
 @pytest.mark.parametrize("path", HANDLERS)
 def test_every_operation_on_keys_is_handled(path):
     with_key = {each for each in defined_operations() if "key" in each.__struct_fields__}
-    on_keys = with_key.difference(get_args(kv.AuthOperation)).union(get_args(kv.Simple))
+    on_keys = with_key.difference(get_args(kv.AuthOperation | kv.LeaseOperation)).union(get_args(kv.Simple))
     forgotten = {each.__name__ for each in on_keys.difference(HANDLERS[path])} - names_used(path)
     assert not forgotten, f"handle {', '.join(sorted(forgotten))} in {path}, or exempt it in HANDLERS"
