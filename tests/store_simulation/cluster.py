@@ -6,7 +6,9 @@ from pathlib import Path
 from shutil import copyfile, copytree, rmtree
 
 import synod
+from replica.access.passwords import password_token
 from replica.gateways import make_gateway
+from replica.gateways.etcd.wait_queues import CLOSE_TIMEOUT_S
 from replica.node.availability import Condition
 from replica.node.config import load_config
 from replica.node.errors import DataDamaged, NotAMember
@@ -14,6 +16,7 @@ from replica.node.replica import Replica
 from replica.rpc import Channel
 from replica.wire import typed as wire
 
+from .accounts import PASSWORD, ROOT, enable_authentication
 from .ledger import Ledger
 from .plan import Plan
 from .seams import make_replica_logger
@@ -26,12 +29,12 @@ SITES = 3
 WAIT_S = 40.0
 
 
-async def eventually(condition, what, timeout_s=WAIT_S):
+async def eventually(condition, what, timeout_s=WAIT_S, check="recovery"):
     """Return the first true value of ``condition``. A timeout, in virtual seconds, ends the run."""
     deadline = SCHEDULER.now + timeout_s
     while not (value := condition()):
         if SCHEDULER.now > deadline:
-            SCHEDULER.fail("recovery", f"not within {timeout_s:g} s: {what}")
+            SCHEDULER.fail(check, f"not within {timeout_s:g} s: {what}")
         await asyncio.sleep(0.05)
     return value
 
@@ -91,9 +94,11 @@ class Node:
         self.process = start_process(self.machine, self._serve).process
 
     def kill(self):
+        self._cluster.work_lost_at = SCHEDULER.now
         self.process.kill()
 
     def cut_power(self):
+        self._cluster.work_lost_at = SCHEDULER.now
         cut_power(self.process)
 
     async def stop(self):
@@ -107,7 +112,8 @@ class Node:
         """Call the `Admin` service. Raises `RpcError`."""
         async with Channel(self.endpoint) as channel:
             request = getattr(wire, f"{method}Request")(**fields)
-            return await getattr(wire.admin_stub(channel), method)(request, timeout=deadline_s)
+            login = [("authorization", f"Bearer {password_token(ROOT, PASSWORD)}")] * self._cluster.plan.authentication
+            return await getattr(wire.admin_stub(channel), method)(request, timeout=deadline_s, metadata=login)
 
     async def _serve(self):
         replica = Replica(self._load_config(), make_replica_logger(), make_gateway)
@@ -116,7 +122,10 @@ class Node:
             self.replica = replica
             replica.failed.add_done_callback(lambda _: self._stop.set())
             await self._stop.wait()
+            began = SCHEDULER.monotonic()
             await replica.stop()
+            if replica.failed.done() or SCHEDULER.monotonic() - began >= CLOSE_TIMEOUT_S:
+                self._cluster.work_lost_at = SCHEDULER.now
             if replica.failed.done():
                 raise replica.failed.result()
         except DataDamaged as error:
@@ -168,13 +177,20 @@ class Cluster:
         self.plan = plan
         self.ledger = Ledger()
         self.ledger.observe_replicas()
+        self.work_lost_at = 0.0
+        """When a replica last ended without a chance to finish its background work."""
+        self.is_calm = False
+        """The faults are over, and the cluster has recovered from them."""
         self._sites = {}
         self.nodes = [Node(self, number, joins=False) for number in range(1, plan.replicas + 1)]
 
-    async def start(self):
+    async def start(self, users=()):
         for node in self.nodes:
             node.start()
         await self.wait_until_ready()
+        if self.plan.authentication:
+            async with self.connect(user="") as store:
+                await enable_authentication(store, users)
 
     async def converge(self):
         """Wait until all members are at the same position, and check that their states are equal."""
@@ -204,8 +220,10 @@ class Cluster:
         node.start()
         return node
 
-    def connect(self, nodes=None, **options):
+    def connect(self, nodes=None, user=ROOT, **options):
         """Return a client for the calling process."""
+        if user and self.plan.authentication:
+            options |= {"user": user, "password": PASSWORD}
         return synod.connect_async(",".join(node.endpoint for node in nodes or self.members), **options)
 
     @property

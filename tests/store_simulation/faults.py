@@ -41,6 +41,10 @@ def delay_syncs(machine, delay_s):
     return _entered([machine.sync_delays], delay_s)
 
 
+def fill_disk(machine, free_bytes):
+    return _entered([machine.free_bytes], free_bytes)
+
+
 def connections(node, machines):
     """Return the replica's ends of its connections with ``machines``."""
     addresses = {machine.address for machine in machines}

@@ -25,12 +25,14 @@ class Ledger:
         """By revision, when the first replica applied it."""
         self.acknowledged = 0
         """The newest revision that a client has seen in a linearizable response."""
+        self.compacted = 0
 
     def observe_replicas(self):
         compact, end_position = History.compact, Applier.end_position
 
         def merge_and_compact(history, revision):
             self.merge(history)
+            self.compacted = max(self.compacted, revision)
             compact(history, revision)
 
         def time_position(applier, deliver):
@@ -58,6 +60,10 @@ class Ledger:
         """Return the changes under ``prefix`` from revision ``first`` through ``last``."""
         revisions = self.changes[first : None if last is None else last + 1]
         return [item for items in revisions for item in items if item.key.startswith(prefix)]
+
+    def range(self, prefix, revision):
+        """Return the items under ``prefix`` that a read at ``revision`` must find."""
+        return [item for key in self.versions if key.startswith(prefix) and (item := self.get(key, revision))]
 
     def get(self, key, revision):
         """Return the item that a read at ``revision`` must find, or None."""

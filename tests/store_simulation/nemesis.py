@@ -7,7 +7,7 @@ from . import faults
 from .world.scheduler import SCHEDULER
 
 FAULTS = (
-    "crash", "power_cut", "blackout", "crash_in_sync", "restart", "pause", "slow_disk",
+    "crash", "power_cut", "blackout", "crash_in_sync", "restart", "pause", "slow_disk", "full_disk",
     "silence", "partition", "one_way", "stalling_link", "slow_links", "reset", "refuse",
     "client_crash", "client_pause", "client_partition",
 )  # fmt: skip
@@ -97,6 +97,13 @@ class Nemesis:
         delay_s = self._random.choice([0.1, 2.0, inf])
         SCHEDULER.log(f"  by {delay_s} s")
         with faults.delay_syncs(node.machine, delay_s):
+            await self._hold(duration_s)
+
+    async def full_disk(self, node, duration_s):
+        """Leave so little space that the replica refuses additions, refuses deletions too, or pauses."""
+        free_mib = self._random.choice([160, 100, 30])
+        SCHEDULER.log(f"  with {free_mib} MiB left")
+        with faults.fill_disk(node.machine, free_mib << 20):
             await self._hold(duration_s)
 
     async def silence(self, node, duration_s):

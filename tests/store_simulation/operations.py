@@ -6,10 +6,12 @@ from contextlib import suppress
 from replica.client.errors import SynodError
 from replica.rpc import RpcError
 
+from .accounts import ROOT
+from .go_client import GoClient
 from .plan import PROTOCOLS
 from .world.scheduler import SCHEDULER
 
-OPERATIONS = ("replace", "resize", "switch", "drain", "transfer", "compact", "defragment")
+OPERATIONS = ("replace", "resize", "switch", "drain", "drain_several", "transfer", "compact", "defragment")
 
 
 class Operator:
@@ -71,10 +73,19 @@ class Operator:
     async def drain(self, node):
         await node.admin("Drain", undo=node.running and node.drained)
 
+    async def drain_several(self, node):
+        for other in self._cluster.members:
+            if other is not node:
+                await other.admin("Drain")
+
     async def transfer(self, node):
         await self._coordinator().admin("Yield", successor=self._random.choice([0, node.id]))
 
-    async def compact(self, _node):
+    async def compact(self, node):
+        if self._random.random() < 0.5:
+            client = GoClient(self._cluster, self._random, ROOT if self._cluster.plan.authentication else "")
+            await client.call("KV/Compact", node, revision=self._cluster.ledger.acknowledged + 1)
+            return
         async with self._cluster.connect(timeout_s=2) as store:
             await store.compact(self._cluster.ledger.acknowledged)
 

@@ -13,6 +13,9 @@ READ_LEASES = {"raft": "lease_s=0.35", "chain": "view_lease_s=0.6", "craq": "vie
 DRIFT = 0.045
 """Two clocks then differ by just under the 10 % that read leases assume by default."""
 
+RATE_LIMIT = 30
+"""Writes per second and client, in the seeds that have a limit."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
@@ -24,10 +27,12 @@ class Plan:
     sync_s: float = 0.0005
     drift: float = 0.0
     """A clock runs right, or fast or slow by this share."""
+    authentication: bool = False
     settings: dict = field(default_factory=dict)
 
 
-def draw_plan(random, protocol):
+def draw_plan(random, protocol, needs=()):
+    """``needs`` are those of the run's workloads."""
     options = [random.choice(["", *["heartbeat_s=0.1"] * 3])]
     if random.random() < 0.6:
         options.append(READ_LEASES.get(protocol, ""))
@@ -46,5 +51,7 @@ def draw_plan(random, protocol):
             "compaction.every_s": 2.0,
             "integrity.compare_every_s": random.choice([0.0, 0.0, 0.0, 6.0]),
             "integrity.scrub_every_s": random.choice([0.0, 0.0, 0.0, 6.0]),
+            "limits.client_operations_per_s_max": RATE_LIMIT if random.random() < 0.15 or "rate limit" in needs else 0,
         },
+        authentication=random.random() < 0.25 or "authentication" in needs,
     )

@@ -7,7 +7,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from replica.client.coordination.entry import QueueEntry
+from replica.client.coordination.leases import AsyncLease
 from replica.client.coordination.locks import Contender
+from replica.client.coordination.observer import LeaderObserver
 from replica.client.ranges import Paginator
 from replica.client.session.writes import WriteBatch
 from replica.client.store import AsyncStore
@@ -15,9 +17,16 @@ from replica.client.watches.engine import WatchEngine
 from replica.consensus.bodega.options import BodegaOptions
 from replica.driver.link_tracker import LinkTracker
 from replica.gateways.barrier import ReadBarrier
-from replica.kv.operations import Transaction
+from replica.gateways.etcd import watch as etcd_watch
+from replica.gateways.etcd.queue_view import QueueView
+from replica.gateways.etcd.wait_queues import WaitQueues
+from replica.kv import evaluation
+from replica.kv.claims import Claims
+from replica.kv.operations import RevokeLease, Transaction
 from replica.kv.sessions import Session
 from replica.node.administration.planning import ChangePlanner
+from replica.node.availability import Condition
+from replica.node.clients.callers import Caller
 from replica.node.cluster import peer_reports
 from replica.node.leader.lease_expiry import LeaseExpiry
 from replica.storage.log import log, wal
@@ -182,3 +191,64 @@ def messages_in_flight_are_not_tracked():
     """As in release 0.7.0, where a large write on a slow link deposed each leader, and was sent again without end."""
     for name in ("on_sent", "on_probe_sent", "on_receipt", "on_progress", "on_part_received"):
         setattr(LinkTracker, name, lambda *_, **__: False)
+
+
+@_bug("locks", "EtcdLocks EtcdElections", "partition")
+def clean_up_ignores_a_retry():
+    """As in release 0.9.0, where a failed call deleted the key that its retry had adopted."""
+    Claims.release = lambda *_: True
+
+
+@_bug("waiters", "AbandonedWaits", "restart")
+def stopping_replica_keeps_its_waiters_queued():
+    @_override(WaitQueues)
+    async def _leave(original, queues, *arguments):
+        if Condition.STOPPING not in queues._store.engine.availability:
+            await original(queues, *arguments)
+
+
+@_bug("watches", "EtcdWatches")
+def fragments_are_sent_as_they_are_read():
+    @_override(etcd_watch._WatchStream)
+    def _queue_events(original, stream, watch, update):
+        original(stream, watch, update)
+        if watch.fragment and watch.partial:
+            stream._queue_fields(stream._headers.encode(0), watch.encoded_id, etcd_watch._FRAGMENT, watch.partial.pop())
+
+
+@_bug("leases", "ChosenLeases")
+def revocation_names_only_the_id():
+    AsyncLease._revocation = lambda lease: RevokeLease(lease.id)
+
+
+@_bug("renewals", "ThrottledHolder", seconds=0)
+def renewals_share_the_rate_limit_of_writes():
+    @_override(Caller)
+    def take(original, caller, *arguments, **_):
+        return original(caller, *arguments)
+
+
+@_bug("elections", "EtcdElections", seconds=2)
+def observer_reads_the_present_value():
+    QueueView.first = lambda view: view._store.history.latest(view.first_key)
+
+
+@_bug("elections", "Elections", seconds=2)
+def native_observer_reads_the_present_value():
+    @_override(LeaderObserver)
+    async def _advance(original, observer, revision):
+        await original(observer, revision)
+        observer._close_watch()
+        await observer._read()
+
+
+@_bug("revocations", "Revocations", seconds=2)
+def watch_outlives_its_permission():
+    etcd_watch._WatchStream._cancel_denied = lambda _: None
+
+
+@_bug("comparisons", "Comparisons")
+def missing_key_satisfies_every_comparison():
+    @_override(evaluation)
+    def compare(original, condition, item):
+        return item is None or original(condition, item)

@@ -109,7 +109,8 @@ def _has_slow_link():
 
 
 def _is_healthy(node):
-    return node.running and node.engine.driver.voting and not node.process.pauses and not node.machine.sync_delays
+    has_normal_disk = not (node.machine.sync_delays or node.machine.free_bytes)
+    return node.running and node.engine.driver.voting and not node.process.pauses and has_normal_disk
 
 
 def _is_connected(group):

@@ -19,6 +19,8 @@ from .world.network import NETWORK
 from .world.scheduler import SCHEDULER
 
 FAULTS_S = 8.0
+RETRANSMISSION_S = 2.0
+"""For about this long after a partition, TCP may still deliver what was sent during it."""
 
 
 async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operations=None, workloads=None):
@@ -33,10 +35,11 @@ async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operat
 
     random = stream("kinds")
     faults, operations = choose(faults, FAULTS, 2, 6), choose(operations, OPERATIONS, 1, 3)
-    workloads = choose(workloads, WORKLOADS, 2, 3)
-    cluster = Cluster(draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)]))
+    workloads = choose(workloads, WORKLOADS, 2, 4)
+    needs = {need for name in workloads for need in WORKLOADS[name].needs}
+    cluster = Cluster(draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs))
     SCHEDULER.log(f"PLAN {cluster.plan} {faults} {operations} {workloads}")
-    await cluster.start()
+    await cluster.start(dict.fromkeys(["Probe", "EtcdProbe", *workloads]))
 
     probes = [Client(cluster, cls(cluster, stream(cls.__name__))) for cls in (Probe, EtcdProbe)]
     clients = [Client(cluster, WORKLOADS[name](cluster, stream(name))) for name in dict.fromkeys(workloads)]
@@ -56,6 +59,12 @@ async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operat
     await eventually(lambda: all(probe.succeeded_at > healed_at - 1 for probe in probes), "the probes succeed")
     checking.cancel()
     await _finish(probes)
+    if repeating := [client for client in clients if "calm" in client.workload.needs]:
+        await asyncio.sleep(RETRANSMISSION_S)
+        cluster.is_calm = True
+        for client in repeating:
+            client.start()
+        await _finish(repeating)
     await _verify(cluster, [client.workload for client in probes + clients])
     undoing.cancel()
     return {
@@ -78,8 +87,10 @@ async def _verify(cluster, workloads):
     def everywhere(condition):
         return lambda: all(node.running and condition(node.state) for node in cluster.members)
 
-    await eventually(everywhere(lambda state: not len(state.leases)), "all leases expire")
     async with cluster.connect() as store:
+        for workload in workloads:
+            await workload.clean_up(store)
+        await eventually(everywhere(lambda state: not len(state.leases)), "all leases expire")
         last = (await store.put("last", "")).revision
         await eventually(everywhere(lambda state: state.revision >= last), "every member applies the last write")
         for node in cluster.members:

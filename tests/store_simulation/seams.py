@@ -1,5 +1,6 @@
 """All that a run replaces in Synod itself, and the capture of its logs."""
 
+import hashlib
 import importlib
 import logging
 import sys
@@ -10,8 +11,10 @@ from types import SimpleNamespace
 import structlog
 
 from replica.client import ranges
+from replica.client.transport import tls
 from replica.consensus.registry import find_protocol
 from replica.node import startup
+from replica.node.clients import watches
 from replica.storage import recovery
 from replica.storage.disk import boot
 from replica.storage.verify_worker import scan_environment
@@ -24,7 +27,8 @@ from .world.stdlib import hash_in_order
 
 WAL_BYTES = 1 << 20
 PAGE_KEYS = 2
-"""Both are small, so that a short run wraps around the WAL and reads ranges in several pages."""
+WATCH_PAGE_WRITES = 16
+"""All are small, so that a short run wraps around the WAL, reads ranges in pages, and sends revisions in fragments."""
 
 LAZY_MODULES = (
     "replica.gateways.etcd.gateway",
@@ -46,6 +50,9 @@ def install():
     startup.open_storage = partial(startup.open_storage, log_wal_bytes=WAL_BYTES)
     cgroups.memory_limit = lambda: None
     ranges.PAGE_KEYS = PAGE_KEYS
+    watches.PAGE_WRITES_MAX = watches.LIVE_PAGE_WRITES = WATCH_PAGE_WRITES
+    tls.is_loopback = lambda _: True  # so that the client sends passwords without TLS
+    hashlib.scrypt = lambda password, *, salt, **_: hashlib.sha256(salt + password).digest()
     for name, module in list(sys.modules.items()):
         if name.startswith(STATEFUL_PACKAGES):
             for value in vars(module).values():

@@ -1,12 +1,17 @@
 """Client programs. Each checks some promises of docs/guarantees.md."""
 
-from .etcd import EtcdKeys, EtcdLeases, EtcdLocks, EtcdWatches, ReadAfterWrite
+from .access import Revocations, ThrottledHolder
+from .comparisons import Comparisons
+from .elections import Elections, EtcdElections
+from .etcd import EtcdKeys, EtcdLeases, EtcdWatches, ReadAfterWrite
+from .etcd_locks import AbandonedWaits, EtcdLocks
 from .keys import Batches, Counter, LargeValues, Registers, Transfers
-from .leases import Leases, Locks
+from .leases import ChosenLeases, Leases, Locks
 from .metadata import Promotions, Trainings
 from .watches import Watches
 
-_NATIVE = (Registers, Counter, Batches, LargeValues, Transfers, Watches, Leases, Locks)
-_ETCD = (EtcdKeys, EtcdWatches, EtcdLeases, EtcdLocks, ReadAfterWrite)
+_NATIVE = (Registers, Counter, Batches, LargeValues, Transfers, Watches, Leases, ChosenLeases, Locks, Elections)
+_ETCD = (EtcdKeys, EtcdWatches, EtcdLeases, EtcdLocks, AbandonedWaits, EtcdElections)
+_BOTH = (ReadAfterWrite, Comparisons, Revocations, ThrottledHolder)
 
-WORKLOADS = {cls.__name__: cls for cls in (*_NATIVE, *_ETCD, Trainings, Promotions)}
+WORKLOADS = {cls.__name__: cls for cls in (*_NATIVE, *_ETCD, *_BOTH, Trainings, Promotions)}

@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from replica.client.errors import Indefinite, Overloaded, Unavailable
+from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
 from tests.store_simulation.world.loop import start_process
 from tests.store_simulation.world.scheduler import SCHEDULER
 
@@ -15,12 +15,15 @@ class Workload:
 
     tolerated = ()
     """The errors that a step may raise besides those of an outage. Any other is a violation."""
+    needs = frozenset()
+    """Any of "authentication", "rate limit", and "calm": a further step after the cluster has recovered."""
     concurrency = 1
     think_s = 0.4
     timeouts_s = (0.7, 3, 10)
 
     def __init__(self, cluster, random):
         self.cluster, self.ledger, self.random = cluster, cluster.ledger, random
+        self.user = type(self).__name__ if cluster.plan.authentication else ""
         self.journal = Journal(cluster.ledger)
         self._name, self._serials = random.randbytes(4).hex(), count()
 
@@ -32,6 +35,9 @@ class Workload:
 
     async def step(self, store):
         raise NotImplementedError
+
+    async def clean_up(self, store):
+        """End the long leases, once all clients have exited."""
 
     async def verify(self, store):
         """Check what the journal does not, once the cluster is idle and the ledger complete."""
@@ -65,7 +71,8 @@ class Client:
         workload, members = self.workload, self._cluster.members
         workload.on_start()
         seeds = workload.random.sample(members, len(members))
-        async with self._cluster.connect(seeds, timeout_s=workload.random.choice(workload.timeouts_s)) as store:
+        timeout_s = workload.random.choice(workload.timeouts_s)
+        async with self._cluster.connect(seeds, workload.user, timeout_s=timeout_s) as store:
             await asyncio.gather(*(self._repeat(store) for _ in range(workload.concurrency)))
 
     async def _repeat(self, store):
@@ -75,7 +82,7 @@ class Client:
             await asyncio.sleep(workload.random.uniform(0, 2 * think_s))
             try:
                 await workload.step(store)
-            except (Unavailable, Overloaded, Indefinite, *workload.tolerated) as error:
+            except (Unavailable, Overloaded, StorageFull, Indefinite, *workload.tolerated) as error:
                 self.last_error = error
                 SCHEDULER.log(f"{error!r:.400}")
                 continue

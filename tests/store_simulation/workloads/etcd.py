@@ -1,18 +1,16 @@
-"""The same promises through etcd's API, at any member. Nothing is retried, so each write applies at most once."""
+"""The same promises through etcd's API, with its Go client. That repeats no put, so each applies at most once."""
 
 import asyncio
 from contextlib import suppress
 
 from replica.client.errors import Unsupported
-from replica.rpc import Channel, RpcError, Status
-from replica.wire.etcd import lock_pb2 as lock_pb
-from replica.wire.etcd import rpc_pb2 as pb
+from replica.rpc import RpcError
+from tests.store_simulation.go_client import GoClient, Watcher
 from tests.store_simulation.world.scheduler import SCHEDULER
 
 from .client import Workload
 from .journal import WATCHED, require
 from .keys import REGISTERS, get
-from .leases import verify_fencing
 
 OFFSET = 1
 """An empty store has revision 0 for Synod's client, and 1 for etcd's."""
@@ -20,41 +18,25 @@ OFFSET = 1
 TTL_S = 2
 
 
-def _encode(message):
-    return message.SerializeToString()
-
-
 class EtcdWorkload(Workload):
     tolerated = (RpcError,)
     timeout_s = 2
 
     def on_start(self):
-        self._channels = {}
+        self.go = GoClient(self.cluster, self.random, self.user)
 
-    def channel(self, node=None):
-        node = node or self.random.choice(self.cluster.members)
-        if node.id not in self._channels:
-            self._channels[node.id] = Channel(node.endpoint)
-        return self._channels[node.id]
-
-    async def call(self, method, node=None, messages=pb, **fields):
-        name = method.partition("/")[2]
-        request, response = getattr(messages, f"{name}Request"), getattr(messages, f"{name}Response")
-        stub = self.channel(node).unary_unary(f"/{messages.DESCRIPTOR.package}.{method}", _encode, response.FromString)
-        try:
-            return await stub(request(**fields), timeout=self.timeout_s)
-        except RpcError as error:
-            require(error.code() != Status.INTERNAL, "exception", error)
-            raise
+    async def call(self, method, node=None, **fields):
+        return await self.go.call(method, node, timeout_s=self.timeout_s, **fields)
 
     async def put(self, key, node=None):
         with self.journal.write(key, self.unique()) as write:
             write.revision = (await self.call("KV/Put", node, key=key, value=write.value)).header.revision - OFFSET
 
-    async def get(self, key, node=None):
-        floor, reply = self.ledger.acknowledged, await self.call("KV/Range", node, key=key)
+    async def get(self, key, node=None, *, serializable=False):
+        floor = 0 if serializable else self.ledger.acknowledged
+        reply = await self.call("KV/Range", node, key=key, serializable=serializable)
         self.journal.read(key, reply.kvs[0].value if reply.kvs else None, reply.header.revision - OFFSET, floor)
-        for item in reply.kvs:
+        for item in () if serializable else reply.kvs:
             self.ledger.acknowledge(item.mod_revision - OFFSET)
 
 
@@ -94,14 +76,14 @@ class ReadAfterWrite(EtcdWorkload):
 
 
 class EtcdKeys(EtcdWorkload):
-    """Linearizable reads, and transactions that give two keys the same value."""
+    """Linearizable and serializable reads, and transactions that give two keys the same value."""
 
     concurrency, think_s = 3, 0.3
     PAIR = (WATCHED + b"left", WATCHED + b"right")
 
     async def step(self, store):
         if self.random.random() < 0.75:
-            await self.get(self.random.choice([*REGISTERS, *self.PAIR]))
+            await self.get(self.random.choice([*REGISTERS, *self.PAIR]), serializable=self.random.random() < 0.25)
             return
         with self.journal.write(self.PAIR[0], self.unique()) as write:
             puts = [{"request_put": {"key": key, "value": write.value}} for key in self.PAIR]
@@ -113,34 +95,46 @@ class EtcdKeys(EtcdWorkload):
 
 
 class EtcdWatches(EtcdWorkload):
-    """Watches from a recent revision for a while, and asks for progress notifications."""
+    """Several watches on a stream, from recent revisions. Some are cancelled, and large revisions come in fragments."""
 
-    tolerated = (RpcError, asyncio.InvalidStateError, TimeoutError)
+    tolerated = (RpcError, TimeoutError)
+    WIDE, WIDE_KEYS = WATCHED + b"wide/", 20
 
     async def step(self, store):
-        due = self.ledger.acknowledged
-        log = self.journal.watch(max(1, due - self.random.randrange(20)))
-        stream = self.channel().stream_stream("/etcdserverpb.Watch/Watch", _encode, pb.WatchResponse.FromString)()
-        try:
-            async with asyncio.timeout(self.random.uniform(0.5, 2.5)):
-                await self._follow(stream, log)
-        except TimeoutError:
-            if log.last < due:
-                raise
-        finally:
-            stream.cancel()
+        random = self.random
+        with Watcher(self.go, require_leader=random.random() < 0.3) as watcher:
+            logs = dict([await self._watch(watcher) for _ in range(random.randint(1, 3))])
+            for _ in range(random.randint(1, 4)):
+                await asyncio.sleep(random.uniform(0, 0.5))
+                with suppress(RpcError):
+                    await self._write_wide()
+                if random.random() < 0.3:
+                    await watcher.cancel(random.choice(list(logs)))
+                    logs.update([await self._watch(watcher)])
+            due = self.ledger.acknowledged
+            async with asyncio.timeout(2):
+                while any(log.last < due and not watch.end for watch, log in logs.items()):
+                    await watcher.request_progress()
+                    await asyncio.sleep(0.2)
 
-    async def _follow(self, stream, log):
-        create = {"key": WATCHED, "range_end": WATCHED + b"\xff", "start_revision": log.first + OFFSET}
-        await stream.write(pb.WatchRequest(create_request=create))
-        async for reply in stream:
-            if reply.canceled:
-                return
+    async def _watch(self, watcher):
+        random = self.random
+        log = self.journal.watch(max(1, self.ledger.acknowledged - random.randrange(10)))
+
+        def deliver(reply):
             events = [(event.kv.mod_revision - OFFSET, event.kv.key, event.kv.value) for event in reply.events]
-            if not reply.created:
-                log.add(events, events[-1][0] if events else reply.header.revision - OFFSET)
-            if reply.created or self.random.random() < 0.3:
-                await stream.write(pb.WatchRequest(progress_request={}))
+            log.add(events, events[-1][0] if events else reply.header.revision - OFFSET)
+
+        keys = {"key": WATCHED, "range_end": WATCHED + b"\xff", "start_revision": log.first + OFFSET}
+        options = {name: random.random() < 0.5 for name in ("fragment", "progress_notify", "prev_kv")}
+        return await watcher.watch(deliver, **keys, **options), log
+
+    async def _write_wide(self):
+        if self.random.random() < 0.5:
+            await self.call("KV/DeleteRange", key=self.WIDE, range_end=self.WIDE + b"\xff")
+        else:
+            keys = [self.WIDE + b"%d" % number for number in range(self.WIDE_KEYS)]
+            await self.call("KV/Txn", success=[{"request_put": {"key": key, "value": b"v"}} for key in keys])
 
 
 class EtcdLeases(EtcdWorkload):
@@ -157,22 +151,7 @@ class EtcdLeases(EtcdWorkload):
         sent_at, renewed = SCHEDULER.now, await self.call("Lease/LeaseKeepAlive", ID=lease.ID)
         if renewed.TTL > 0:
             self.journal.valid_until[key] = sent_at + renewed.TTL / fastest_rate
-
-
-class EtcdLocks(EtcdWorkload):
-    """Takes a lock from the lock service, and writes on the condition that its key still exists."""
-
-    concurrency, think_s = 2, 0.7
-
-    async def step(self, store):
-        lease = await self.call("Lease/LeaseGrant", TTL=TTL_S)
-        lock = await self.call("Lock/Lock", messages=lock_pb, name=b"gate", lease=lease.ID)
-        for held in (await self.call("KV/Range", key=lock.key)).kvs:
-            await asyncio.sleep(self.random.uniform(0, 0.4))
-            owns = {"key": lock.key, "target": "CREATE", "result": "EQUAL", "create_revision": held.create_revision}
-            put = {"key": b"behind the gate", "value": b"%d" % (held.create_revision - OFFSET)}
-            await self.call("KV/Txn", compare=[owns], success=[{"request_put": put}])
-        await self.call("Lease/LeaseRevoke", ID=lease.ID)
-
-    async def verify(self, store):
-        verify_fencing(self.ledger, b"gate/", b"behind the gate")
+        described = await self.call("Lease/LeaseTimeToLive", ID=lease.ID, keys=True)
+        listed = [each.ID for each in (await self.call("Lease/LeaseLeases")).leases]
+        if SCHEDULER.now < self.journal.valid_until[key]:
+            require(described.keys == [key] and lease.ID in listed, "leases", f"{described} among {listed}")

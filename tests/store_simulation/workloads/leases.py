@@ -2,7 +2,7 @@
 
 import asyncio
 
-from replica.client.errors import LeaseLost, LeaseUnknown, NotAcquired
+from replica.client.errors import InvalidArgument, LeaseExists, LeaseLost, LeaseUnknown, NotAcquired
 from replica.kv.operations import Put
 from tests.store_simulation.world.scheduler import SCHEDULER
 
@@ -42,6 +42,29 @@ class Leases(Workload):
         while lease.held:
             self.journal.valid_until[key] = SCHEDULER.now - drift_allowance_s(self.cluster, lease.ttl_s)
             await asyncio.sleep(0.05)
+
+
+class ChosenLeases(Workload):
+    """Two workers take turns with one lease id, which their locks share. Some stall until their lease has expired."""
+
+    # A predecessor's late entry may be attached to the lease for a moment, which the lock reports as invalid.
+    tolerated = (LeaseExists, LeaseLost, LeaseUnknown, NotAcquired, InvalidArgument)
+    concurrency, think_s = 2, 0.15
+    ID = 1 << 40
+
+    async def step(self, store):
+        key, random = WATCHED + self.unique(), self.random
+        async with store.lease(0.7, lease=self.ID) as lease:
+            await store.put(key, "", lease=lease.id)
+            first, second = (store.lock(name, lease=lease, prefix="shared/", timeout_s=1) for name in "ab")
+            async with first, second:
+                for _ in range(random.randrange(15)):
+                    if lease.held:
+                        self.journal.valid_until[key] = SCHEDULER.now - drift_allowance_s(self.cluster, lease.ttl_s)
+                    await asyncio.sleep(0.05)
+                if random.random() < 0.4:
+                    lease.abandon()
+                    await asyncio.sleep(lease.ttl_s + random.random())
 
 
 class Locks(Workload):

@@ -8,6 +8,8 @@ import os
 from .scheduler import SCHEDULER
 
 SECTOR_BYTES = 512
+BLOCK_BYTES = 4096
+BLOCKS = 1 << 25
 DELAY_STEP_S = 0.05
 
 
@@ -26,6 +28,11 @@ def _sync(descriptor):
     while SCHEDULER.now < began + max(process.machine.sync_delays, default=0):
         SCHEDULER.wait(DELAY_STEP_S)
     process.overwritten.pop(descriptor, None)
+
+
+def _measure_space(_path):
+    free = min(SCHEDULER.process.machine.free_bytes, default=BLOCKS * BLOCK_BYTES) // BLOCK_BYTES
+    return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, BLOCKS, free, free, BLOCKS, BLOCKS, BLOCKS, 0, 255))
 
 
 def cut_power(process):
@@ -47,8 +54,6 @@ def install():
         SCHEDULER.process.overwritten.pop(descriptor, None)  # the number will name another file
         real_close(descriptor)
 
-    blocks = 1 << 25
-    ample_space = os.statvfs_result((4096, 4096, blocks, blocks, blocks, blocks, blocks, blocks, 0, 255))
-    os.statvfs = os.fstatvfs = lambda _: ample_space
+    os.statvfs = os.fstatvfs = _measure_space
     os.fsync = os.fdatasync = _sync
     os.pwritev, os.close = _write, close

@@ -23,6 +23,8 @@ class Machine:
         self.clock_rate, self.sync_s = clock_rate, sync_s
         self.sync_delays = []
         """The longest of these is added to each sync."""
+        self.free_bytes = []
+        """The smallest of these is what the disk has left. Without any, it has ample space."""
         self.boots = 0
         self.boot()
 
