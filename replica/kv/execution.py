@@ -237,7 +237,7 @@ class Execution:
             return self._failed(Failure.INVALID, RESERVED)
         if history.origin is None or history.origin.cluster != operation.cluster:
             try:
-                origin = origin_after(history.revision, operation.gap, operation.cluster)
+                origin = origin_after(history.revision, operation.gap, operation.cluster, operation.extra_ids)
             except ValueError:
                 return self._failed(Failure.INVALID, UNCOUNTABLE)
             history.restart_at(origin)

@@ -28,6 +28,9 @@ REVISION_GAP: Final = 1_000_000_000
 REVISIONS_PER_S: Final = 1_000_000
 """More than any cluster writes in a second."""
 
+CLOCK_REVISION_MIN: Final = 10**15
+"""Every clock revision is above this."""
+
 _KEY: Final = b"beginning"
 
 
@@ -57,11 +60,16 @@ def gap_to(clock_revision: int, revision: int, otherwise: int) -> int:
     return clock_revision - revision if revision < clock_revision else otherwise
 
 
-def origin_after(revision: int, gap: int, cluster: str) -> HistoryOrigin:
+def extra_id_gap(revision: int, gap: int) -> int:
+    """Return how many IDs to skip besides the minimum, so that two quick restores of one backup get different ones."""
+    return gap if revision >= CLOCK_REVISION_MIN and gap < REVISION_GAP else 0
+
+
+def origin_after(revision: int, gap: int, cluster: str, extra_ids: int = 0) -> HistoryOrigin:
     """Return an origin ``gap`` revisions after ``revision``. Raises `ValueError`."""
     if gap < 0 or revision + max(gap, REVISION_GAP) > REVISION_MAX // 2:
         raise ValueError(f"a gap of {gap} revisions after revision {revision} leaves too few")
-    return HistoryOrigin(cluster, revision, revision + gap, revision + max(gap, REVISION_GAP) + 1)
+    return HistoryOrigin(cluster, revision, revision + gap, revision + max(gap, REVISION_GAP) + extra_ids + 1)
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

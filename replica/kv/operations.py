@@ -273,6 +273,8 @@ class BeginAnew(Operation, frozen=True, gc=False, tag=16):
 
     cluster: str
     gap: Number
+    extra_ids: Number = 0
+    """Session and lease IDs to skip besides those that ``gap`` implies."""
 
 
 class RaiseFeatureLevel(Operation, frozen=True, gc=False, tag=17):

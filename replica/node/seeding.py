@@ -12,7 +12,7 @@ from replica.consensus.interface import ProtocolSpec, Put, bounded_key, object_o
 from replica.driver.manifest import META_TABLE
 from replica.kv.export import settings_level
 from replica.kv.features import LEVEL_7
-from replica.kv.history_origin import origin_after
+from replica.kv.history_origin import extra_id_gap, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.restore import restore, restore_objects
@@ -84,7 +84,8 @@ class Seed:
                 f"not look up: restore under {header.protocol}"
             )
         try:
-            self._origin = origin_after(backup.revision, revision_gap, cluster)
+            extra_ids = extra_id_gap(backup.revision, revision_gap)
+            self._origin = origin_after(backup.revision, revision_gap, cluster, extra_ids)
         except ValueError as error:
             raise BackupError(str(error)) from None
         self._backup = backup

@@ -9,7 +9,7 @@ from functools import partial
 from replica.consensus.interface import Reject
 from replica.consensus.registry import find_protocol
 from replica.kv.batches import decode_results
-from replica.kv.history_origin import gap_to
+from replica.kv.history_origin import extra_id_gap, gap_to
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.operations import SYSTEM_PREFIX, BeginAnew, Get
@@ -141,8 +141,9 @@ class ReplicaStorage:
 
     def _propose_origin(self, recovered: ForcedRecovery, outcome: bytes | Reject) -> None:
         if not isinstance(outcome, Reject):
-            gap = gap_to(recovered.clock_revision, decode_results(outcome, 1)[0].revision, recovered.revision_gap)
-            self._engine.propose_system([BeginAnew(recovered.cluster, gap)])
+            revision = decode_results(outcome, 1)[0].revision
+            gap = gap_to(recovered.clock_revision, revision, recovered.revision_gap)
+            self._engine.propose_system([BeginAnew(recovered.cluster, gap, extra_id_gap(revision, gap))])
 
     def invalidate_state(self, reason: str) -> None:
         """Stop reading and committing the state, and mark it to be rebuilt at the next start."""
