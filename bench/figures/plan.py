@@ -59,7 +59,11 @@ PLAN: Final = (
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement(
-        "etcd", 920, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
+        "etcd",
+        1010,
+        _suite("gateway", "page", "count", "get", "cas", "put", "batch") + " --seconds 2",
+        _ONCE,
+        ("etcd", "Go"),
     ),
     Measurement(
         "containers",

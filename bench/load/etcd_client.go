@@ -29,7 +29,7 @@ const (
 
 var (
 	endpoints = flag.String("endpoints", "", "HOST:PORT, separated by commas")
-	request   = flag.String("request", "put", "put, get, cas, page or count")
+	request   = flag.String("request", "put", "put, batch, get, cas, page or count")
 	prefix    = flag.String("prefix", "", "prefix of all keys")
 	keys      = flag.Int("keys", 1000, "number of keys")
 	size      = flag.Int("value-bytes", 128, "length of a value")
@@ -62,6 +62,22 @@ func keyName(number int) string { return fmt.Sprintf("%s%08d", *prefix, number) 
 
 func (c *caller) put(ctx context.Context) error {
 	_, err := c.client.Put(ctx, keyName(c.random.Intn(*keys)), c.value)
+	return err
+}
+
+// batchPuts is etcd's default limit for one transaction.
+const batchPuts = 128
+
+// batch puts consecutive keys in one transaction. No key may occur twice in it.
+func (c *caller) batch(ctx context.Context) error {
+	var puts []clientv3.Op
+	for first := c.random.Intn(*keys); len(puts) < batchPuts && len(puts) < *keys; {
+		puts = append(puts, clientv3.OpPut(keyName((first+len(puts))%*keys), c.value))
+	}
+	response, err := c.client.Txn(ctx).Then(puts...).Commit()
+	if err == nil && len(response.Responses) != len(puts) {
+		return fmt.Errorf("%w: %d responses to %d puts", errWrong, len(response.Responses), len(puts))
+	}
 	return err
 }
 
@@ -172,6 +188,7 @@ func main() {
 	flag.Parse()
 	send, known := map[string]func(*caller, context.Context) error{
 		"put": (*caller).put, "get": (*caller).get, "cas": (*caller).cas, "page": (*caller).page, "count": (*caller).count,
+		"batch": (*caller).batch,
 	}[*request]
 	if !known {
 		exitOn(fmt.Errorf("unknown request %q", *request))
@@ -195,7 +212,7 @@ func main() {
 	noise := make([]byte, *size)
 	rand.New(rand.NewSource(*seed)).Read(noise)
 	value := string(noise)
-	if *request != "put" && *request != "cas" {
+	if *request != "put" && *request != "cas" && *request != "batch" {
 		preload(clients[0], value)
 	}
 	fmt.Println("ready")

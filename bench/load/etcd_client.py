@@ -33,7 +33,14 @@ PACKAGE: Final = "go.etcd.io/etcd/clientv3"
 SYSTEM_GOPATH: Final = "/usr/share/gocode"
 BUILD_TIMEOUT_S: Final = 600.0
 
-_KINDS: Final = {"put": "write", "get": "read", "cas": "transaction", "page": "scan", "count": "scan"}
+_KINDS: Final = {
+    "put": "write",
+    "get": "read",
+    "cas": "transaction",
+    "batch": "transaction",
+    "page": "scan",
+    "count": "scan",
+}
 """The kind of operation under which results list a request."""
 
 

@@ -119,7 +119,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Bucket width of the time series."""
     saturation: Saturation | None = None
     """Search for the saturation point instead of using a fixed load. Excludes ``sweep``."""
-    request: Literal["", "put", "get", "cas", "page", "count"] = ""
+    request: Literal["", "put", "get", "cas", "page", "count", "batch"] = ""
     """Send only this request from etcd's Go client, round-robin over all replicas. The workload supplies ``keys``,
     ``value.bytes`` and, for pages, ``scans.length``. No history is recorded.
     """

@@ -52,6 +52,7 @@ from .operations import (
     KeepAlive,
     ListLeases,
     ListOwnTokens,
+    NestedTransaction,
     Number,
     OnBehalf,
     OpenSession,
@@ -448,6 +449,9 @@ class _FootprintBuilder:
                     else:
                         self.ranges[condition.first, condition.last] = None
                 for simple in (*operation.then, *operation.otherwise):
+                    self.add(simple)
+            case NestedTransaction():
+                for simple in operation.accesses():
                     self.add(simple)
             case OnBehalf():
                 self.add(operation.operation)

@@ -13,14 +13,17 @@ from collections.abc import Sequence
 from typing import Final
 
 from . import ranges
+from .branches import BranchChooser, ComparisonTooLarge, blocks_taken, compare
 from .features import BASE_LEVEL, LEVEL_7, LEVEL_8
 from .history import History
 from .operations import (
+    COMPARED_KEYS_MAX,
     DELETE_RANGE_KEYS_MAX,
     INTEGER,
     LEASE_KEYS_MAX,
     LEASES_LISTED_MAX,
     NUMBER_MAX,
+    OPERATION_BYTES_MAX,
     RESULT_BYTES_MAX,
     SYSTEM_PREFIX,
     Add,
@@ -28,7 +31,6 @@ from .operations import (
     AnyResult,
     Compact,
     Compacted,
-    Compare,
     Delete,
     Deleted,
     DeleteRange,
@@ -48,15 +50,19 @@ from .operations import (
     LeaseRevoked,
     LeasesListed,
     ListLeases,
+    NestedTransacted,
+    NestedTransaction,
     Put,
     Range,
     Ranged,
+    ReasonCode,
     ReleaseClaim,
     RevokeLease,
     Simple,
     Transacted,
     Transaction,
     Unchanged,
+    Update,
     Written,
 )
 from .range_view import RangeView
@@ -71,7 +77,7 @@ log."""
 
 _DRAFTED_KEYS_PER_STEP: Final = STEP_RECORDS * SCANNED_KEYS_PER_COST
 
-_CREATED_AT_ONCE: Final = 32
+_PUTS_AT_ONCE: Final = 32
 """Operations of a large transaction whose keys are looked up together."""
 
 _INTERVAL: Final = (Range, DeleteRange)
@@ -136,7 +142,7 @@ class OperationChecks:
 class Evaluation(OperationChecks):
     """The evaluation of one operation."""
 
-    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_revision")
+    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_kept_bytes", "_revision")
 
     def __init__(self, history: History, *, system: bool) -> None:
         super().__init__(system=system)
@@ -144,19 +150,24 @@ class Evaluation(OperationChecks):
         self._draft: dict[bytes, KeyValue | None] = {}
         self._created: list[bytes] = []
         """The keys of the draft that do not exist in the history."""
-        self._deleted_bytes = 0
+        self._deleted_bytes = self._kept_bytes = 0
         self._revision = history.revision + 1  # of the writes, should there be any
 
-    def run(self, operation: Simple | Transaction | Compact | LeaseOperation) -> Steps[AnyResult]:
+    def run(self, operation: Simple | Transaction | NestedTransaction | Compact | LeaseOperation) -> Steps[AnyResult]:
         """Evaluate and apply the operation. A failure is returned as a `Failed` result.
 
         A read may be interleaved with other commands, and still answers as of its first step.
         """
         history = self._history
         history.index_queued_puts()
+        then: Sequence[Simple | Update] = ()
         try:
             if isinstance(operation, Transaction):
+                then = operation.then
                 result: AnyResult = yield from self._transaction(operation)
+            elif isinstance(operation, NestedTransaction):
+                then = operation.blocks[0].writes if operation.blocks else ()
+                result = yield from self._nested_transaction(operation)
             elif isinstance(operation, Compact):
                 result = self._compact(operation)
             elif isinstance(operation, RevokeLease):
@@ -173,13 +184,13 @@ class Evaluation(OperationChecks):
             return Failed(history.revision, failure.code, failure.message, failure.detail)
         if self._draft:
             yield from history.write(self._draft)
-        if isinstance(operation, Transaction) and operation.then:
-            self._claim(operation.then[0])
+        if then:
+            self._claim(then[0])
         return result
 
     # ---------------------------------------------------------------------------------------------------- operations
 
-    def _point(self, operation: Put | Get | Delete | Add) -> AnyResult:
+    def _point(self, operation: Put | Get | Delete | Add | Update) -> AnyResult:
         match operation:
             case Put():
                 return self._put(operation)
@@ -189,6 +200,8 @@ class Evaluation(OperationChecks):
                 return self._delete(operation)
             case Add():
                 return self._add(operation)
+            case Update():
+                return self._update(operation)
 
     def _interval(self, operation: Range | DeleteRange) -> Steps[AnyResult]:
         if isinstance(operation, DeleteRange):
@@ -219,16 +232,26 @@ class Evaluation(OperationChecks):
         self._write(operation.key, operation.value, before, operation.lease)
         return Written(self._revision, previous)
 
-    def _create(self, operations: Sequence[Simple]) -> list[Written]:
-        """Like `_put` for the leading operations that are plain puts of new keys, with one lookup for all."""
-        draft, revision, before = self._draft, self._revision, len(self._created)
-        unwritten = self._history.prefetch([put.key for put in operations if type(put) is Put])
+    def _put_plain(self, operations: Sequence[Simple | Update]) -> list[Written]:
+        """Like `_put` for the leading operations that are plain puts of distinct keys, with one lookup for all.
+
+        It reads no values. With 128 puts in a transaction, that saves a quarter of the replicas' CPU time.
+        """
+        draft, revision, before = self._draft, self._revision, len(self._draft)
+        known = self._history.prefetch([put.key for put in operations if type(put) is Put])
         for put in operations:
-            if type(put) is not Put or put.lease or put.if_revision or put.key not in unwritten or put.key in draft:
+            if type(put) is not Put or put.lease or put.previous or put.if_revision:
                 break
-            draft[put.key] = KeyValue(put.key, put.value, revision, revision, 1, 0)
-            self._created.append(put.key)
-        return [Written(revision, None)] * (len(self._created) - before)
+            key = put.key
+            if key in draft or key not in known:
+                break
+            _, created, version, _, _ = known[key]
+            if version and put.if_revision == 0:
+                break
+            draft[key] = KeyValue(key, put.value, created or revision, revision, version + 1, 0)
+            if not version:
+                self._created.append(key)
+        return [Written(revision, None)] * (len(draft) - before)
 
     def _get(self, operation: Get) -> Got:
         if operation.revision == 0:
@@ -331,17 +354,36 @@ class Evaluation(OperationChecks):
                 break
             if meter.step_due:
                 yield meter.take()
-        branch = operation.then if succeeded else operation.otherwise
+        results = yield from self._branch(operation.then if succeeded else operation.otherwise, succeeded=succeeded)
+        return Transacted(self._now, succeeded, tuple(results))
+
+    def _nested_transaction(self, operation: NestedTransaction) -> Steps[NestedTransacted]:
+        try:
+            outcomes = yield from BranchChooser(self._history, self._revision - 1, COMPARED_KEYS_MAX).choose(operation)
+        except ComparisonTooLarge:
+            problem = f"the transaction compares more than {COMPARED_KEYS_MAX} keys; nothing was changed"
+            raise OperationFailed(Failure.INVALID, problem, ReasonCode.RANGE_TOO_WIDE) from None
         results: list[AnyResult] = []
-        for index, simple in enumerate(branch):
-            if index < len(results):
-                continue
+        read_revisions: list[int] = []
+        for block in blocks_taken(operation, outcomes):
+            results += yield from self._branch(block.writes, succeeded=block.on_success)
+            read_revisions += block.read_revisions
+        for revision in read_revisions:  # last, because etcd reports the errors of writes first
+            self._check_readable(revision, zero_is_now=False)
+        deleted = sum([result.count for result in results if type(result) is Deleted])
+        return NestedTransacted(self._now, outcomes, bool(self._draft), deleted)
+
+    def _branch(self, branch: Sequence[Simple | Update], *, succeeded: bool) -> Steps[list[AnyResult]]:
+        meter = self._history.meter
+        results: list[AnyResult] = []
+        while (index := len(results)) < len(branch):
             if meter.step_due:
                 yield meter.take()
-            if not index % _CREATED_AT_ONCE and len(branch) - index >= _CREATED_AT_ONCE // 4:
-                results += self._create(branch[index : index + _CREATED_AT_ONCE])
+            if not index % _PUTS_AT_ONCE and len(branch) - index >= _PUTS_AT_ONCE // 4:
+                results += self._put_plain(branch[index : index + _PUTS_AT_ONCE])
                 if index < len(results):
                     continue
+            simple = branch[index]
             try:
                 if isinstance(simple, _INTERVAL):
                     results.append((yield from self._interval(simple)))
@@ -349,7 +391,17 @@ class Evaluation(OperationChecks):
                     results.append(self._point(simple))
             except OperationFailed as failure:
                 raise failure.in_branch(index, succeeded=succeeded) from None
-        return Transacted(self._now, succeeded, tuple(results))
+        return results
+
+    def _update(self, operation: Update) -> Written:
+        found = self._history.latest(operation.key)
+        if found is None:
+            raise OperationFailed(Failure.CONDITION, "the key does not exist; nothing was changed")
+        self._kept_bytes += len(found.value) if operation.value is None else 0
+        if self._kept_bytes > OPERATION_BYTES_MAX:
+            problem = f"the kept values have more than {OPERATION_BYTES_MAX} bytes together; nothing was changed"
+            raise OperationFailed(Failure.INVALID, problem, ReasonCode.RANGE_TOO_WIDE)
+        return self._put(operation.to_put(found))
 
     def _compact(self, operation: Compact) -> Compacted:
         history = self._history
@@ -414,7 +466,7 @@ class Evaluation(OperationChecks):
             leases.remove(lease)
         return LeaseRevoked(self._history.revision, len(keys))
 
-    def _claim(self, first: Simple) -> None:
+    def _claim(self, first: Simple | Update) -> None:
         """Count the claim of an applied transaction whose ``then`` begins with ``first`` (`replica.kv.claims`)."""
         history = self._history
         if type(first) is Put and first.lease and history.feature_level >= LEVEL_8:
@@ -520,31 +572,3 @@ def add_to(item: KeyValue | None, delta: int) -> int:
     if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
         raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
     return value
-
-
-def compare(condition: Compare, item: KeyValue | None) -> bool:
-    """Return True if the condition holds for the key's current item."""
-    operand = condition.operand
-    actual: bytes | int
-    match condition.target:
-        case "value":
-            if item is None:
-                return condition.relation == "!="
-            actual = item.value
-        case "version":
-            actual = 0 if item is None else item.version
-        case "create":
-            actual = 0 if item is None else item.create_revision
-        case "mod":
-            actual = 0 if item is None else item.mod_revision
-        case "exists":
-            actual = 0 if item is None else 1
-    match condition.relation:
-        case "=":
-            return actual == operand
-        case "!=":
-            return actual != operand
-        case "<":
-            return actual < operand  # type: ignore[operator]  # of one type: checked where it is constructed
-        case ">":
-            return actual > operand  # type: ignore[operator]

@@ -12,7 +12,7 @@ refused before it is proposed (`replica.node.peers.features`).
     5      explicit roles, single sign-on, logging out, and strict rules for leases
     6      suspensions, blocks and lasting removals for the users of single sign-on; relays in VPaxos and WanKeeper
     7      a membership change names the next leader; key-bound leases; the source of a person's groups
-    8      claims on the keys of locks; a lease records its grant
+    8      claims on the keys of locks; a lease records its grant; nested transactions
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -39,6 +39,7 @@ from .operations import (
     ImportOperation,
     Level5Operation,
     Level6Operation,
+    NestedTransaction,
     OnBehalf,
     Put,
     RaiseFeatureLevel,
@@ -72,7 +73,7 @@ OPERATION_LEVELS: Final[Mapping[type, int]] = {
     **dict.fromkeys(get_args(SelfServiceOperation), LEVEL_4),
     **dict.fromkeys(get_args(Level5Operation), LEVEL_5),
     **dict.fromkeys(get_args(Level6Operation), LEVEL_6),
-    ReleaseClaim: LEVEL_8,
+    **dict.fromkeys((ReleaseClaim, NestedTransaction), LEVEL_8),
 }
 """The operations that the base level lacks, with the level that introduces each."""
 

@@ -499,8 +499,8 @@ class History:
             versions = self._load(key)
         return versions
 
-    def prefetch(self, keys: Iterable[bytes]) -> set[bytes]:
-        """Cache keys in one lookup, which ends early at large values. Returns those that it found to have no record."""
+    def prefetch(self, keys: Sequence[bytes]) -> dict[bytes, CachedVersion]:
+        """Cache keys in one lookup, which ends early at large values. Returns the cached ones' newest versions."""
         self.index_queued_puts()
         if len(self._cache) >= CACHED_KEYS_MAX:
             self._evict()
@@ -508,15 +508,14 @@ class History:
         wanted = sorted({key for key in keys if key not in cache and not key.startswith(SYSTEM_PREFIX)})
         found = self._store.seek_many(HISTORY, record_keys(wanted, NEWEST), REVISION_BYTES) if wanted else []
         meter.records += len(found)
-        unwritten: set[bytes] = set()
         for key, record in zip(wanted, found, strict=False):
             if record is None:
                 cache[key] = [_ABSENT]
-                unwritten.add(key)
             else:
                 meter.bytes += len(record[0]) + len(record[1])
                 cache[key] = [_to_cached(version_at(*record, NEWEST))]
-        return unwritten
+        plain = self._plain
+        return {key: (self._versions(key) if key in plain else cache[key])[-1] for key in keys if key in cache}
 
     def _evict(self) -> None:
         """Evict an eighth of the cache: the oldest keys that have nothing pending."""

@@ -49,6 +49,12 @@ VALUE_BYTES_MAX: Final = 2 << 20
 TRANSACTION_OPERATIONS_MAX: Final = 256
 """Conditions plus operations of both branches in one transaction."""
 
+NESTED_PARTS_MAX: Final = 1024
+"""Conditions, writes, reads and nested forks in one `NestedTransaction`."""
+
+COMPARED_KEYS_MAX: Final = 10_000
+"""Keys that the state machine compares for one `NestedTransaction`. Every 4 KiB of their values count as a key too."""
+
 BATCH_OPERATIONS_MAX: Final = 1024
 """Operations in one batch."""
 
@@ -245,6 +251,95 @@ class Transaction(Operation, frozen=True, gc=False, tag=7):
         size = len(self.conditions) + len(self.then) + len(self.otherwise)
         if size > TRANSACTION_OPERATIONS_MAX:
             raise ValueError(f"a transaction has at most {TRANSACTION_OPERATIONS_MAX} parts, this one has {size}")
+
+
+class CompareAll(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Like `Compare`, for every key in ``[first, last)``, or with ``last`` None for the key ``first``.
+
+    If there is no such key, an absent one is compared, whose value satisfies no relation. System keys count as absent.
+    """
+
+    first: Bound
+    last: Bound | None
+    target: Literal["value", "version", "create", "mod", "exists", "lease"]
+    relation: Literal["=", "!=", "<", ">"]
+    operand: bytes | int
+
+    def __post_init__(self) -> None:
+        if (self.target == "value") != isinstance(self.operand, bytes):
+            raise ValueError("a value is compared with bytes, and any other target with an integer")
+        if self.last is None and not 0 < len(self.first) <= KEY_BYTES_MAX:
+            raise ValueError(f"a key has 1 to {KEY_BYTES_MAX} bytes")
+
+    @property
+    def interval(self) -> tuple[bytes, bytes]:
+        """The compared keys, as a range."""
+        return self.first, self.first + b"\x00" if self.last is None else self.last
+
+
+class Update(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=26):
+    """A put in a `NestedTransaction` that keeps what is None. The key must exist when the transaction begins."""
+
+    key: Key
+    value: Value | None
+    lease: Number | None
+
+    def to_put(self, found: KeyValue) -> Put:
+        """Return the equivalent put, given the key's item."""
+        value = found.value if self.value is None else self.value
+        return Put(self.key, value, found.lease if self.lease is None else self.lease)
+
+
+class Fork(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The conditions of one transaction. Unless it is the first, it lies in a branch of the earlier fork ``parent``."""
+
+    parent: Number
+    on_success: bool
+    conditions: tuple[CompareAll, ...]
+
+
+class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Consecutive writes in one branch of a fork, and the revisions that its reads need to be readable."""
+
+    fork: Number
+    on_success: bool
+    writes: tuple[Put | Update | Delete | DeleteRange, ...]
+    read_revisions: tuple[int, ...] = ()
+
+
+class NestedTransaction(Operation, frozen=True, gc=False, tag=19):
+    """A transaction of etcd's kind: all comparisons see the state before it, and the chosen blocks then run in order.
+
+    The tree is stored as two lists, so that decoding it cannot depend on a replica's recursion limit. It fails with
+    ``condition`` for an `Update` of a missing key. It is ``invalid``, with `ReasonCode.RANGE_TOO_WIDE`, if it compares
+    more than `COMPARED_KEYS_MAX` keys, or keeps values of more than `OPERATION_BYTES_MAX`.
+    """
+
+    forks: Annotated[tuple[Fork, ...], Meta(min_length=1)]
+    blocks: Annotated[tuple[Block, ...], Meta(max_length=NESTED_PARTS_MAX)]
+
+    def __post_init__(self) -> None:
+        size = len(self.forks) - 1
+        for index, fork in enumerate(self.forks):
+            size += len(fork.conditions)
+            if 0 < index <= fork.parent:
+                raise ValueError("a fork must follow its parent")
+        for block in self.blocks:
+            size += len(block.writes) + len(block.read_revisions)
+            if block.fork >= len(self.forks):
+                raise ValueError("a block names no fork")
+        if size > NESTED_PARTS_MAX:
+            raise ValueError(f"a nested transaction has at most {NESTED_PARTS_MAX} parts, this one has {size}")
+
+    def accesses(self) -> list[Simple]:
+        """Return operations that read and write the same keys as all its branches: for permissions and footprints."""
+        found: list[Simple] = [Range(*each.interval) for fork in self.forks for each in fork.conditions]
+        found += [
+            Put(write.key, b"", write.lease or 0, previous=True) if isinstance(write, Update) else write
+            for block in self.blocks
+            for write in block.writes
+        ]
+        return found
 
 
 class Compact(Operation, frozen=True, gc=False, tag=8):
@@ -682,6 +777,7 @@ AnyOperation: TypeAlias = (
     | DeleteRange
     | Add
     | Transaction
+    | NestedTransaction
     | Compact
     | OpenSession
     | CloseSession
@@ -708,6 +804,7 @@ ClientOperation: TypeAlias = (
     | DeleteRange
     | Add
     | Transaction
+    | NestedTransaction
     | Compact
     | LeaseOperation
     | ImportOperation
@@ -793,6 +890,14 @@ class Transacted(Result, frozen=True, gc=False, tag=6):
 
     succeeded: bool = False
     results: tuple[AnyResult, ...] = ()
+
+
+class NestedTransacted(Result, frozen=True, gc=False, tag=15):
+    """For each fork, whether its conditions held, or None if it was not reached. ``changed``: it took a revision."""
+
+    outcomes: tuple[bool | None, ...] = ()
+    changed: bool = False
+    deleted: int = 0
 
 
 class Compacted(Result, frozen=True, gc=False, tag=7):
@@ -1008,7 +1113,7 @@ class ReasonCode:
     UNPARSABLE: Final = 2
     """The replica cannot decode the request, for example because its release lacks the operation."""
     RANGE_TOO_WIDE: Final = 3
-    """The request examines more than `KEYED_RANGE_RECORDS_MAX` keys."""
+    """The request examines more than `KEYED_RANGE_RECORDS_MAX` keys, or than a `NestedTransaction` may."""
     ANONYMOUS: Final = 4
     """Authentication is required, and the client sent no credential."""
 
@@ -1031,6 +1136,7 @@ AnyResult: TypeAlias = (
     | Deleted
     | Added
     | Transacted
+    | NestedTransacted
     | Compacted
     | SessionOpened
     | SessionClosed

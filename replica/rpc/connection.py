@@ -232,12 +232,13 @@ class Connection(Sender):
                 high, low, kind, flags, number, compressed, length = unpack(data, at)
                 size = length + MESSAGE_PREFIX_BYTES
                 stop = at + FRAME_HEADER_BYTES + size
-                if not kind and not compressed and size == high << 8 | low and stop <= end and flags <= END_STREAM:
+                if not kind | compressed and size == high << 8 | low and stop <= end and flags <= END_STREAM:
                     stream = streams.get(number)
                     if (
                         stream is not None
                         and stream.framed
-                        and stream._parts is stream._body_left is None
+                        and stream._parts is None
+                        and stream._body_left is None
                         and not stream._paused
                         and not stream._remote_closed
                         and stream.answer is not None

@@ -128,6 +128,8 @@ def _protocols() -> Iterator[Golden]:
 
 _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
     operations.Compare: {"target": "value", "operand": b"operand"},
+    operations.CompareAll: {"target": "value", "operand": b"operand"},
+    operations.Block: {"fork": 0},
     **{
         kind: {"digest": "d" * 64}
         for kind in (

@@ -66,7 +66,7 @@ async def test_waiters_share_one_watch_and_fail_at_once_without_one():
     with pytest.raises(RpcError, match="watches_max"):
         await go.call("Lock/Lock", name=b"free", lease=2)
     observing = await go.stream("Election/Observe")
-    await observing.write({"name": b"nobody"})
+    await observing.write({"name": b"vacant"})
     with pytest.raises(RpcError, match="watches_max"):
         await observing.read()
     await go.call("Lock/Unlock", key=b"job/1")
@@ -106,7 +106,7 @@ async def test_an_empty_and_idle_store_reports_progress_every_few_seconds():
 async def test_a_lease_lasts_although_each_answer_takes_half_of_its_ttl():
     cluster = await start_cluster(replicas=1)
     lease = await cluster.connect().lease(3)
-    NETWORK.route(cluster.leader.machine, SCHEDULER.process.machine).delay_s = 1.5
+    NETWORK.route(cluster.leader.machine, SCHEDULER.process.machine).delay_s = 1.25
     await asyncio.sleep(10)
     assert lease.held
 

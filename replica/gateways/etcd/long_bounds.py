@@ -10,7 +10,7 @@ from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.features import BASE_KEY_BYTES_MAX
 
-from .transactions import Writes
+from .optimistic import Writes
 
 
 async def shorten_bounds(store: Store, writes: Writes, revision: int) -> Writes:

@@ -2,7 +2,7 @@
 
 A compare-and-swap here is a transaction with one comparison of a key, one put or delete of that key, and on failure at
 most a get of it. Kubernetes creates, updates and deletes objects that way. The proposal equals that of
-`transactions.to_native`. If it succeeds, the response is encoded from the result alone: without a task, and without
+`optimistic.to_flat`. If it succeeds, the response is encoded from the result alone: without a task, and without
 waiting for this replica to apply it. If it fails, the key is read from the history; a get in the log would keep values
 in the session's bounded result cache. Measured gain: a quarter less CPU time per request on three replicas, with values
 of 2 KB at 64 callers.
@@ -15,7 +15,7 @@ from typing import Final
 from replica.kv import operations as kv
 from replica.wire.etcd import rpc_pb2 as pb
 
-from . import transactions
+from . import optimistic, transactions
 from .headers import FIRST_REVISION, Headers
 from .ranges import to_etcd_kv
 
@@ -44,15 +44,16 @@ def compare_and_swap(request: pb.TxnRequest) -> kv.Transaction | None:
         return None
     if not _is_ordinary(key) or (failure and simple_get_key(failure[0].request_range) != key):
         return None
-    write: kv.Put | kv.Delete
-    if (put := operation.request_put).key == key and not (put.ignore_value or put.ignore_lease or put.prev_kv):
-        transactions.check_put(put)
-        write = kv.Put(key, put.value, put.lease)
+    write: transactions.Write
+    if (put := operation.request_put).key == key and not put.prev_kv:
+        write = transactions.to_write(put)
     elif (delete := operation.request_delete_range).key == key and not (delete.range_end or delete.prev_kv):
         write = kv.Delete(key)
     else:
         return None
-    return kv.Transaction(tuple(transactions.conditions_of(compare)), (write,))
+    if isinstance(write, kv.Update):
+        return None
+    return kv.Transaction(tuple(optimistic.to_flat_conditions(transactions.to_condition(compare))), (write,))
 
 
 # Concatenated protobuf messages merge, and the header is field 1 of every response: so each response is the encoded

@@ -6,18 +6,21 @@ two states suffice to show each operation the effects of the earlier ones.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import groupby
 from typing import Final
 
+from google.protobuf.message import Message
+
 from replica.kv.history import History
-from replica.kv.operations import KeyValue
+from replica.kv.operations import KeyValue, NestedTransacted, Put
 from replica.kv.steps import Steps
 from replica.wire.etcd import rpc_pb2 as pb
 
 from .range_reads import KeySet, add_previous, check_intact, range_response
 from .ranges import Interval, interval_of, resolve_revision, to_etcd_kv, to_etcd_revision
 from .responses import Body, MemoryTracker
-from .transactions import Leaf, leaves_of
+from .transactions import Leaf, Node, ParsedTransaction, to_write
 
 _RESPONSES: Final = pb.TxnResponse.RESPONSES_FIELD_NUMBER
 
@@ -26,62 +29,64 @@ class TransactionResponse:
     """Encodes the responses of the operations on a transaction's path. Its steps raise `RpcError` or `Compacted`."""
 
     def __init__(
-        self,
-        history: History,
-        memory: MemoryTracker,
-        request: pb.TxnRequest,
-        path: Sequence[bool],
-        revision: int,
-        *,
-        changed: bool,
+        self, history: History, memory: MemoryTracker, parsed: ParsedTransaction, done: NestedTransacted
     ) -> None:
-        """``revision`` is the store's after the transaction; ``changed`` is True if the transaction created it."""
         self._history = history
         self._memory = memory
-        self._request = request
-        self._path = path
-        self._revision = revision
-        self._changed = changed
-        self._writes = [
+        self._root = parsed.root
+        self._outcomes = done.outcomes
+        self._revision = done.revision
+        self._changed = done.changed
+        self._writes_done = 0
+        """The number of writes whose responses have been encoded."""
+        self._visible_revision = done.revision - done.changed
+        """The revision as the next operation sees it: the transaction's own from its first change on."""
+
+    @cached_property
+    def _writes(self) -> list[tuple[Interval, Put | pb.PutRequest | None]]:
+        return [
             (interval_of(leaf.key, leaf.range_end), None)
             if isinstance(leaf, pb.DeleteRangeRequest)
             else (interval_of(leaf.key, b""), leaf)
-            for leaf in leaves_of(request, iter(path))
+            for leaf in self._root.leaves(self._outcomes)
             if not isinstance(leaf, pb.RangeRequest)
         ]
-        self._writes_done = 0
-        """The number of writes whose responses have been encoded."""
-        self._visible_revision = revision - 1 if changed else revision
-        """The revision as the next operation sees it: the transaction's own from its first change on."""
 
-    def encode(self, header: pb.ResponseHeader) -> Steps[Body]:
-        """Encode the `TxnResponse`."""
-        return self._transaction(self._request, iter(self._path), header)
+    def encode(self, header: pb.ResponseHeader, kind: type[Message]) -> Steps[Body]:
+        """Encode the `TxnResponse`, or for another ``kind`` the response to the transaction's only operation."""
+        if kind is pb.TxnResponse:
+            return (yield from self._transaction(self._root, header))
+        return (yield from self._step(self._root.success[0], header))[1]
 
-    def lone_delete(self, header: pb.ResponseHeader) -> Steps[Body]:
-        """Encode the `DeleteRangeResponse` of a transaction that consists of one delete."""
-        return self._delete(self._request.success[0].request_delete_range, header)
-
-    def _transaction(self, request: pb.TxnRequest, path: Iterator[bool], header: pb.ResponseHeader) -> Steps[Body]:
-        succeeded = next(path)
+    def _transaction(self, node: Node, header: pb.ResponseHeader) -> Steps[Body]:
+        succeeded = bool(self._outcomes[node.fork])
         body = Body(pb.TxnResponse(header=header, succeeded=succeeded))
-        for operation in request.success if succeeded else request.failure:
-            response = Body()
-            if operation.HasField("request_txn"):
-                nested = yield from self._transaction(operation.request_txn, path, pb.ResponseHeader())
-                response.add_message(pb.ResponseOp.RESPONSE_TXN_FIELD_NUMBER, nested)
-            else:
-                response.add_message(
-                    *(yield from self._leaf(getattr(operation, operation.WhichOneof("request") or "")))
-                )
-            body.add_message(_RESPONSES, response)
-            yield 2 + len(self._writes) // 8
+        for kind, steps in groupby(node.success if succeeded else node.failure, type):
+            if kind is Put:
+                body.add(self._plain_puts(len(list(steps))))
+                continue
+            for step in steps:
+                response = Body()
+                response.add_message(*(yield from self._step(step, None)))
+                body.add_message(_RESPONSES, response)
+                yield 2 + len(self._writes) // 8
         return body
 
-    def _leaf(self, leaf: Leaf) -> Steps[tuple[int, Body]]:
+    def _plain_puts(self, count: int) -> bytes:
+        """Encode the responses to consecutive puts without options, which are all alike."""
+        self._writes_done += count
+        self._visible_revision = self._revision
+        response = pb.ResponseOp(response_put=pb.PutResponse(header=self._header()))
+        encoded = pb.TxnResponse(responses=[response]).SerializeToString() * count
+        self._memory.add(len(encoded))
+        return encoded
+
+    def _step(self, leaf: Leaf | Node, header: pb.ResponseHeader | None) -> Steps[tuple[int, Body]]:
         """Return the field of `ResponseOp` that answers the operation, and its content."""
+        if isinstance(leaf, Node):
+            return pb.ResponseOp.RESPONSE_TXN_FIELD_NUMBER, (yield from self._transaction(leaf, pb.ResponseHeader()))
         if isinstance(leaf, pb.DeleteRangeRequest):
-            return pb.ResponseOp.RESPONSE_DELETE_RANGE_FIELD_NUMBER, (yield from self._delete(leaf, None))
+            return pb.ResponseOp.RESPONSE_DELETE_RANGE_FIELD_NUMBER, (yield from self._delete(leaf, header))
         if isinstance(leaf, pb.RangeRequest):
             interval = interval_of(leaf.key, leaf.range_end)
             if leaf.revision > 0:
@@ -91,12 +96,12 @@ class TransactionResponse:
             body = yield from range_response(keys, leaf, self._header(), self._memory)
             return pb.ResponseOp.RESPONSE_RANGE_FIELD_NUMBER, body
         before: list[KeyValue] = []
-        if leaf.prev_kv:
+        if isinstance(leaf, pb.PutRequest) and leaf.prev_kv:
             keys = yield from self._visible_keys(interval_of(leaf.key, b""))
             before = keys.single_item()
         self._writes_done += 1
         self._visible_revision = self._revision
-        body = Body(pb.PutResponse(header=self._header(), prev_kv=to_etcd_kv(before[0]) if before else None))
+        body = Body(pb.PutResponse(header=header or self._header(), prev_kv=to_etcd_kv(before[0]) if before else None))
         self._memory.add(body.size)
         return pb.ResponseOp.RESPONSE_PUT_FIELD_NUMBER, body
 
@@ -132,12 +137,12 @@ class TransactionResponse:
                 yield history.meter.take()
         return KeySet(history, interval, self._revision - 1, removed, list(found.values()))
 
-    def _apply_put(self, put: pb.PutRequest, before: KeyValue | None) -> KeyValue:
+    def _apply_put(self, put: Put | pb.PutRequest, before: KeyValue | None) -> KeyValue:
         """Return the key's state after a put. The history may lack it, if a later nested transaction deleted it."""
         before = before or KeyValue(put.key, b"", self._revision, 0, 0)
-        value = before.value if put.ignore_value else put.value
-        lease = before.lease if put.ignore_lease else put.lease
-        return KeyValue(put.key, value, before.create_revision, self._revision, before.version + 1, lease)
+        write = put if isinstance(put, Put) else to_write(put)
+        write = write if isinstance(write, Put) else write.to_put(before)
+        return KeyValue(put.key, write.value, before.create_revision, self._revision, before.version + 1, write.lease)
 
     def _header(self) -> pb.ResponseHeader:
         return pb.ResponseHeader(revision=to_etcd_revision(self._visible_revision) or 1)

@@ -37,7 +37,7 @@ _OWN: Final = (
     *get_args(kv.SelfServiceOperation),
 )
 _READS: Final = (kv.Get, kv.Range, kv.DescribeLease, kv.ListLeases, *_OWN)
-_WRITES: Final = (kv.Put, kv.Delete, kv.DeleteRange, kv.Add, kv.LeaseOperationBase)
+_WRITES: Final = (kv.Put, kv.Delete, kv.DeleteRange, kv.Add, kv.NestedTransaction, kv.LeaseOperationBase)
 _ON_KEY: Final = frozenset({kv.Put, kv.Get, kv.Delete, kv.Add, kv.Compare})
 _ON_INTERVAL: Final = frozenset({kv.Range, kv.DeleteRange, kv.Unchanged})
 
@@ -106,6 +106,8 @@ def stays_within(operations: Iterable[Any], keys: KeyRanges) -> bool:
         for part in operation.conditions + operation.then + operation.otherwise if nested else (operation,):
             kind = type(part)
             if kind not in _ON_KEY:
+                if kind is kv.NestedTransaction and stays_within(part.accesses(), keys):
+                    continue
                 if kind not in _ON_INTERVAL or not keys.covers(part.first, part.last):
                     return False
             elif kind is kv.Put and part.lease:
@@ -175,6 +177,8 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
             for part in (*operation.conditions, *operation.then, *operation.otherwise):
                 if reason := _scope_denial(rights, part, history):
                     return reason
+        case kv.NestedTransaction():
+            return next(filter(None, (_scope_denial(rights, part, history) for part in operation.accesses())), "")
         case kv.Range() | kv.Unchanged():
             return interval_denial(rights, "read", operation.first, operation.last)
         case kv.Add() | kv.ReleaseClaim():

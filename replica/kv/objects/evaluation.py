@@ -11,7 +11,8 @@ from heapq import merge
 from operator import attrgetter
 from typing import Final, Protocol
 
-from replica.kv.evaluation import ITEM_BYTES, OperationChecks, OperationFailed, add_to, compare
+from replica.kv.branches import compare
+from replica.kv.evaluation import ITEM_BYTES, OperationChecks, OperationFailed, add_to
 from replica.kv.operations import (
     KEYED_RANGE_RECORDS_MAX,
     RANGE_TOO_WIDE,

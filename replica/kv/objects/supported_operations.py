@@ -22,6 +22,7 @@ from replica.kv.operations import (
     ImportOperationBase,
     KeepAlive,
     ListLeases,
+    NestedTransaction,
     OnBehalf,
     OpenSession,
     Put,
@@ -71,6 +72,8 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "a lease"
         case DeleteRange():
             return "deleting an interval"
+        case NestedTransaction():
+            return "a nested transaction"
         case Compact():
             return "compaction"
         case ImportOperationBase():

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from replica.kv.batches import MalformedOperation, decode_reads, unpack
-from replica.kv.operations import AnyOperation, DeleteRange, Range, Transaction
+from replica.kv.operations import AnyOperation, DeleteRange, NestedTransaction, Range, Transaction
 from replica.node.telemetry.lag import describe_keys
 
 
@@ -14,11 +14,7 @@ def describe_operations(operations: Sequence[AnyOperation]) -> str:
     """Describe a batch by its first range operation, or else by its first operation."""
     if not operations:
         return "an empty batch"
-    flat = [
-        part
-        for each in operations
-        for part in ((*each.then, *each.otherwise) if isinstance(each, Transaction) else [each])
-    ]
+    flat = [part for each in operations for part in _parts_of(each)]
     interval = next((each for each in flat if isinstance(each, Range | DeleteRange)), None)
     if interval is not None:
         text = describe_keys(type(interval).__name__, interval.first, interval.last)
@@ -26,6 +22,12 @@ def describe_operations(operations: Sequence[AnyOperation]) -> str:
         first = flat[0] if flat else operations[0]
         text = describe_keys(type(first).__name__, *filter(None, [getattr(first, "key", b"")]))
     return text if len(flat) <= 1 else f"{text} and {len(flat) - 1} more"
+
+
+def _parts_of(operation: AnyOperation) -> Sequence[AnyOperation]:
+    if isinstance(operation, Transaction):
+        return (*operation.then, *operation.otherwise)
+    return operation.accesses() if isinstance(operation, NestedTransaction) else [operation]
 
 
 def describe_command(payload: bytes) -> str:

@@ -65,6 +65,10 @@ OPERATIONS = [
     *((READ, read) for read in (kv.Get(KEY), kv.Range(b"md/~", b"md0"), kv.DescribeLease(LEASE, names=True))),
     *((WRITE, write) for write in (kv.Put(KEY, b"1"), kv.Add(KEY, 1), kv.Delete(KEY), kv.DeleteRange(KEY, KEY + b"z"))),
     (WRITE, kv.Transaction((), (), (kv.Delete(KEY),))),
+    *(
+        (rule, kv.NestedTransaction((kv.Fork(0, True, ()),), (kv.Block(0, False, (kv.Update(key, None, None),)),)))
+        for rule, key in ((WRITE, KEY), (MAINTAIN, PIN))
+    ),
     (LEASES, kv.GrantLease(600_000)),
     (LEASES, kv.KeepAlive(LEASE)),
     (WRITE, kv.RevokeLease(LEASE)),

@@ -26,7 +26,7 @@ targets = [{ target = "gateway", protocol = "multipaxos" }, { target = "gateway"
 name = "requests"
 resident = true
 changes = { keys = 50, "scans.length" = 10 }
-sweep = { axis = "load.request", values = ["page", "count", "get", "cas", "put"] }
+sweep = { axis = "load.request", values = ["page", "count", "get", "cas", "put", "batch"] }
 load = { in_flight = 3, seconds = 0.5, warm_up_s = 0.1, cool_down_s = 0.0 }
 """
 
@@ -36,7 +36,7 @@ def test_without_go_the_suite_skips_its_experiments_and_runs_the_rest(monkeypatc
     planned = plan_suite(load_suite("gateway"))
     assert {plan.experiment.name for plan in planned.plans} == {"unary"}
     skipped = {each.experiment for each in planned.skipped if "needs Go" in each.reason}
-    assert skipped == {"page", "count", "get", "cas", "put"}
+    assert skipped == {"page", "count", "get", "cas", "put", "batch"}
 
 
 def test_short_runs_alternate_around_etcd_and_include_synods_checkpoints(monkeypatch):
@@ -46,7 +46,14 @@ def test_short_runs_alternate_around_etcd_and_include_synods_checkpoints(monkeyp
     synod, etcd, control, *second = (plan.label for plan in puts[:6])
     assert second == [control, etcd, synod]
     assert len(puts) == 3 * 12
-    assert {plan.experiment.name for plan in plans if plan.label == control} == {"page", "count", "get", "cas", "put"}
+    assert {plan.experiment.name for plan in plans if plan.label == control} == {
+        "page",
+        "count",
+        "get",
+        "cas",
+        "put",
+        "batch",
+    }
     assert len({plan.deployment for plan in puts}) == 3
     longest_interval_s = 2 * puts[0].shape.node["storage"]["state_commit_ms"] / 1000
     assert all(plan.load.warm_up_s + plan.load.seconds > longest_interval_s for plan in plans)
@@ -77,7 +84,7 @@ def test_every_request_is_measured_with_its_costs_and_each_cluster_starts_once(t
     assert started == ["multipaxos", "raft"]
     assert "server CPU µs/request" in done.output
     (view,) = experiments_of(read_results(tmp_path / "results"))
-    assert len(view.points) == 10
+    assert len(view.points) == 12
     for point in view.points:
         assert point.cpu_us(generator=False) > 0
         assert point.memory_mb > 10

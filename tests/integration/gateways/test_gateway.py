@@ -13,6 +13,7 @@ import pytest
 
 from replica.client import connect_async
 from replica.gateways.etcd import transactions
+from replica.kv.branches import BranchChooser
 from replica.node.slices import SLICE_COST
 from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import election_pb2 as elections
@@ -229,12 +230,11 @@ async def test_a_large_transaction_read_does_not_block_the_replica(tmp_path):
             success=[pb.RequestOp(request_range=everything)],
         )
         store = cluster.running[1]._gateway.store
-        reading = asyncio.ensure_future(
-            store.run(store.history, transactions.choose_path(store.history, request, 2 * SLICE_COST), str)
-        )
+        steps = BranchChooser(store.history, 2 * SLICE_COST).choose(transactions.ParsedTransaction(request).native)
+        reading = asyncio.ensure_future(store.run(store.history, steps, str))
         await asyncio.sleep(0)
         assert not reading.done()
-        assert await reading == [True]
+        assert await reading == (True,)
         async with Channel(cluster.members[1][1]) as channel:
             done = await call(channel, "KV/Txn", request, pb.TxnResponse)
         found = done.responses[0].response_range
