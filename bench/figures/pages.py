@@ -21,6 +21,7 @@ NOT_MEASURED: Final = "Not measured."
 
 TABLES: Final[dict[str, Callable[..., str]]] = {
     "etcd": suite_tables.like_for_like,
+    "transactions": suite_tables.like_for_like,
     "own-client": suite_tables.own_client,
     "leaderless": suite_tables.leaderless,
     "organisation": micro_tables.organisation,

@@ -59,12 +59,9 @@ PLAN: Final = (
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement(
-        "etcd",
-        1010,
-        _suite("gateway", "page", "count", "get", "cas", "put", "batch") + " --seconds 2",
-        _ONCE,
-        ("etcd", "Go"),
+        "etcd", 920, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
     ),
+    Measurement("transactions", 100, _suite("gateway", "batch") + " --seconds 2", _ONCE, ("etcd", "Go")),
     Measurement(
         "containers",
         450,

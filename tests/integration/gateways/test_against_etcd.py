@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from replica.client import connect_async
-from replica.kv.features import LEVEL_5
+from replica.kv.features import LEVEL_5, LEVEL_7, SUPPORTED_LEVEL
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import (
@@ -26,6 +26,7 @@ from tests.support.etcd import (
 )
 from tests.support.etcd_auth import AuthRequests, UsersClient, cheapen_password_hashes
 from tests.support.nodes import eventually, nodes
+from tests.support.releases import imitate_release
 
 
 def etcd_version():
@@ -47,10 +48,18 @@ needs_reference = pytest.mark.skipif(
 )
 
 
+@pytest.fixture(params=[SUPPORTED_LEVEL, LEVEL_7], ids=["current level", "level 7"])
+def level(request, monkeypatch):
+    """Up to level 7, the gateway chooses the branches of most transactions."""
+    if request.param < SUPPORTED_LEVEL:
+        imitate_release(monkeypatch, request.param)
+    return request.param
+
+
 @pytest.mark.peers
 @needs_etcd
 @pytest.mark.parametrize(("protocol", "seed"), [("multipaxos", 1), ("raft", 2)])
-async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, protocol, seed):
+async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, level, protocol, seed):
     async with (
         running_etcd(tmp_path) as etcd,
         nodes(tmp_path, 3, etcd__enabled=True, protocol__name=protocol) as cluster,
@@ -60,6 +69,7 @@ async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, proto
         ours = [client for _, client in cluster.members.values()]
         found = await first_difference(etcd, ours, seed, 200, large=True)
         assert found is None, found
+        assert cluster.running[1].engine.features.level == level
 
 
 @pytest.mark.peers
@@ -105,7 +115,7 @@ async def test_watches_across_a_compaction_receive_the_same_events_as_from_etcd(
         pytest.param("raft", 2, 6000, marks=pytest.mark.slow),
     ],
 )
-async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, protocol, seed, count):
+async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, level, protocol, seed, count):
     cheapen_password_hashes(monkeypatch)
     monkeypatch.setattr("replica.node.clients.password_checks.FAILURES_MAX", count)  # etcd has no limit
     monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60)

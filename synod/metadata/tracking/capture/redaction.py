@@ -59,6 +59,8 @@ _LITERALS: Final = frozenset({"none", "null", "true", "false"})
 
 def is_secret(name: str, value: object) -> bool:
     """Return True if a scalar is a secret, given the name of its parameter or flag."""
+    if not _MAY_HAVE_SECRET.search(name.casefold()):  # every pattern below needs one of its words
+        return False
     if value is None or isinstance(value, bool) or value == "" or str(value).lower() in _LITERALS:
         return False
     words = _WORD_BOUNDARY.sub("_", name).strip("_").lower()
@@ -146,6 +148,8 @@ class TextMask:
 
 def _redact_text(text: str) -> str:
     """Mask passwords and signatures in URLs, well-known keys, and ``name=value`` as in a query, JSON or a ``repr``."""
+    if not _MAY_HAVE_SECRET.search(text.casefold()):
+        return text
     return _redact_assignments(_ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text)), _ASSIGNED_NAME)
 
 

@@ -1,0 +1,81 @@
+"""etcd's transactions beside writers of the keys that they compare."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from replica.gateways.barrier import ReadBarrier
+from replica.gateways.etcd import transaction_runner
+from replica.gateways.store import Store
+from replica.kv import evaluation
+from replica.rpc import RpcError
+
+from .cluster import Cluster
+from .go_client import GoClient
+from .plan import Plan
+from .scripted import simulated
+
+pytestmark = pytest.mark.heavy
+
+BUSY = b"jobs/0"
+THEN = [{"request_put": {"key": b"done"}}]
+PLAIN = {"compare": [{"key": BUSY, "result": "GREATER", "version": 0}], "success": THEN}
+PREFIX = {"compare": [{"key": b"jobs/", "range_end": b"jobs0", "result": "GREATER", "version": 0}], "success": THEN}
+REQUESTS = [
+    ("KV/Txn", PLAIN),
+    ("KV/Txn", PREFIX),
+    ("KV/Txn", {"compare": [{"key": BUSY, "target": "LEASE", "lease": 0}], "success": THEN}),
+    ("KV/Txn", {"success": [{"request_txn": PLAIN}]}),
+    ("KV/Txn", {"success": [{"request_put": {"key": BUSY, "ignore_value": True}}]}),
+    ("KV/Put", {"key": BUSY, "ignore_lease": True}),
+]
+
+
+async def start_contended(*, authentication=False):
+    """Return a client, a follower, and the task that keeps writing."""
+    cluster = Cluster(Plan(delay_s=0.03, authentication=authentication))
+    await cluster.start(["app"])
+    store, go = cluster.connect(), GoClient(cluster, Random(0), "app" if authentication else "")
+    for key in (BUSY, b"jobs/1"):
+        await go.call("KV/Put", cluster.followers[0], key=key)
+
+    async def keep_writing():
+        while True:
+            store.put(BUSY, "")
+            await asyncio.sleep(0.03)
+
+    await store.put(BUSY, "")
+    return go, cluster.followers[0], asyncio.create_task(keep_writing())
+
+
+def record_calls(calls, cls, name):
+    original = getattr(cls, name)
+    setattr(cls, name, lambda *arguments, **options: calls.append(name) or original(*arguments, **options))
+
+
+@pytest.mark.parametrize("authentication", [False, True])
+@simulated
+async def test_every_kind_takes_one_round(authentication):
+    go, follower, _writer = await start_contended(authentication=authentication)
+    rounds = []
+    for cls, name in ((Store, "write"), (Store, "read"), (ReadBarrier, "wait")):
+        record_calls(rounds, cls, name)
+    for method, request in REQUESTS:
+        assert getattr(await go.call(method, follower, **request), "succeeded", True)
+    assert rounds == ["write"] * len(REQUESTS)
+
+
+@pytest.mark.parametrize("reason", ["size", "level"])
+@simulated
+async def test_optimistic_attempts_end_with_a_definite_error(reason):
+    evaluation.COMPARED_KEYS_MAX = 1
+    transaction_runner.LEVEL_8 += reason == "level"
+    go, follower, writer = await start_contended()
+    with pytest.raises(
+        RpcError, match="nothing was changed.*" + {"size": "compare at most", "level": "upgrade"}[reason]
+    ):
+        await go.call("KV/Txn", follower, timeout_s=9, **PREFIX)
+    assert not (await go.call("KV/Range", key=b"done")).kvs
+    writer.cancel()
+    assert (await go.call("KV/Txn", follower, **PREFIX)).succeeded
