@@ -115,7 +115,8 @@ async def test_watches_across_a_compaction_receive_the_same_events_as_from_etcd(
         pytest.param("raft", 2, 6000, marks=pytest.mark.slow),
     ],
 )
-async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, level, protocol, seed, count):
+@pytest.mark.usefixtures("level")
+async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, protocol, seed, count):
     cheapen_password_hashes(monkeypatch)
     monkeypatch.setattr("replica.node.clients.password_checks.FAILURES_MAX", count)  # etcd has no limit
     monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60)
