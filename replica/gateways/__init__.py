@@ -17,6 +17,4 @@ def make_gateway(replica: Replica) -> Gateway | None:
         return None
     from .etcd.gateway import Gateway as EtcdGateway
 
-    gateway = EtcdGateway(replica.engine, replica.links.transport, replica.snapshots)
-    gateway.alarms.serve_peers(replica.links.transport.listener, replica.links.authorize_peer)
-    return gateway
+    return EtcdGateway(replica.engine, replica.links.transport, replica.snapshots, replica.links.authorize_peer)

@@ -36,6 +36,11 @@ class DirectPut:
         self._deadline = 0.0
         self._timer_armed = False
 
+    @property
+    def pending(self) -> bool:
+        """Whether a put awaits its result."""
+        return self._waiter is not None
+
     def try_propose(self, waiter: Waiter, put: Put | OnBehalf) -> bool:
         """Propose the put. Return False, having done nothing, if it needs a session."""
         engine = self._engine
@@ -45,6 +50,7 @@ class DirectPut:
             self._waiter is not None
             or not (isinstance(protocol, LeaderBasedProtocol) and protocol.accepting)
             or engine.driver.capabilities.follower_writes  # a leader that is deposed before its next step forwards
+            or engine.availability.reason  # it is about to step down
             or engine.availability.refusal()
         ):
             return False

@@ -38,6 +38,7 @@ from .authenticated_write import AuthenticatedWrite
 from .authorizer import Authorizer
 from .barrier import ReadBarrier
 from .direct_put import DirectPut
+from .errors import Interrupted
 from .read_rounds import ReadRounds
 
 __all__ = ["Peers", "Storage", "Store"]
@@ -47,6 +48,11 @@ T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 7.0
 """After this long, an operation fails with an unknown outcome."""
+
+ACKNOWLEDGED_WAIT_S: Final = 1.0
+"""How long a replica without a leader makes serializable reads wait for a write that it has acknowledged."""
+
+CONTACT_POLL_S: Final = 0.1
 
 _LINEARIZABLE: Final = wire.Consistency.LINEARIZABLE
 
@@ -79,6 +85,12 @@ class Store:
         self.authorizer = Authorizer(engine.access)
         self.acknowledged = 0
         """The highest revision reported to a client here. The leader may respond before this replica applies it."""
+        self.forwarding = False
+        """This replica cannot serve, or has not caught up since. Calls go to another member if there is one."""
+        self._awaited = (0, 0.0)
+        """An acknowledged revision that reads have waited for, and since when."""
+        self._reads: dict[asyncio.Future[None], None] = {}
+        """The barriers of the calls that may be `Interrupted`."""
         self._port = MemberPort(engine, peers)
         self._connection: Connection | None = None
         self._closed = False
@@ -109,7 +121,7 @@ class Store:
     def check(self) -> None:
         """Raise `SynodError` if this replica cannot serve requests."""
         if problem := self.engine.availability.fault:
-            raise Unavailable(problem)
+            raise Interrupted(problem)
         if self.engine.state.ordered is None:
             _ = self.history
         self._check_import()
@@ -189,13 +201,35 @@ class Store:
     async def authorize_read(
         self, grant: Grant | None, operations: Iterable[Any] = (), *, serializable: bool = False
     ) -> None:
-        """Wait until the state is current enough for a read, and authorize it by that state. Raises `SynodError`."""
+        """Wait until the state is current enough for a read, and authorize it by that state.
+
+        Raises `SynodError`, which may be `Interrupted`.
+        """
         if serializable:
             await self.wait_for_acknowledged()
+            self.check()
             await self.authorizer.precheck(grant, () if grant is None else list(operations))
         else:
-            await self.read_barrier()
+            await self._interruptible_barrier()
             self.authorizer.check(grant, operations)
+
+    async def _interruptible_barrier(self) -> None:
+        self.check()
+        current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._reads[current] = None
+        try:
+            self._barrier.wait(current)
+            await current
+        finally:
+            del self._reads[current]
+
+    def interrupt_reads(self) -> None:
+        """Fail `authorize_read` and `get_for` with `Interrupted`, since a fault keeps their barrier from passing."""
+        problem = self.engine.availability.fault
+        self._barrier.fail_gets(Interrupted(problem))
+        for current in self._reads:
+            if not current.done():
+                current.set_exception(Interrupted(problem))
 
     def get_for(self, waiter: Waiter, key: bytes, *, alone: bool) -> None:
         """Read a key linearizably, without a future: ``waiter`` gets `Got`, or a `SynodError`."""
@@ -213,14 +247,39 @@ class Store:
             await self.read_barrier()
 
     async def wait_for_acknowledged(self) -> None:
-        """Catch up with the revisions acknowledged here (read-your-writes). An isolated replica tries only once."""
+        """Catch up with the revisions acknowledged here (read-your-writes), unless this replica is cut off.
+
+        All callers share one timeout for a revision. Otherwise clients with a shorter one would never be served.
+        """
         acknowledged = self.acknowledged
-        if self.history.revision < acknowledged:
-            await self.try_read_barrier()
-            if self.acknowledged == acknowledged:
-                self.acknowledged = 0
+        if self.history.revision >= acknowledged:
+            return
+        loop, availability = asyncio.get_running_loop(), self.engine.availability
+        if not self.history.revision < self._awaited[0] <= acknowledged:
+            self._awaited = acknowledged, loop.time()
+        since = self._awaited[1]
+
+        def may_wait() -> bool:
+            timeout_s = REQUEST_TIMEOUT_S if availability.in_contact else ACKNOWLEDGED_WAIT_S
+            return not availability.fault and loop.time() < since + timeout_s
+
+        if not may_wait():
+            return
+        current: asyncio.Future[None] = loop.create_future()
+        self._barrier.wait(current)
+        try:
+            while not current.done() and may_wait():
+                await asyncio.wait([current], timeout=CONTACT_POLL_S)
+        finally:
+            if not current.cancel() and current.exception() is None and self.acknowledged == acknowledged:
+                self.acknowledged = self.history.revision  # a diverged member may have reported more than exists
 
     # --------------------------------------------------------------------------------------------------- operations
+
+    @property
+    def writing(self) -> bool:
+        """Whether an operation awaits the leader's answer."""
+        return self._direct_put.pending or not (self._connection is None or self._connection.engine.idle)
 
     def write(self, operation: AnyOperation, grant: Grant | None) -> asyncio.Future[Any]:
         """Submit a caller's operation, exactly-once. The future resolves to its result or a `SynodError`."""

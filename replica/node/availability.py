@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
 
 import msgspec
@@ -22,7 +23,7 @@ class Condition(Enum):
     RECOVERING = "the cluster was recovered without its majority, and its new history has not started yet"
     DRAINED = "the replica is drained: use another"
     ISOLATED = "the replica is out of contact with the cluster"
-    """Not ready for a while, apart from a drain. This only ends watches and requests that require a leader."""
+    """Not ready for a while, apart from a drain. Stale reads are still served."""
 
 
 class SpaceRefusal(msgspec.Struct, frozen=True):
@@ -44,10 +45,18 @@ class Availability:
         """Like ``reason``, but empty while the replica is only drained or stopping. Its state is then still current,
         so it serves the clients that it cannot redirect: those of a gateway.
         """
+        self.in_contact = False
+        """Whether the last health check found no fault, and a leader or a quorum within reach."""
+        self.is_last_resort = False
+        """This replica is drained, but no other member serves clients. So it does not turn them away."""
+        self.on_set: Callable[[], None] = lambda: None
+        """Called when a condition begins."""
         self.space: SpaceGuard | None = None
         """Tracks free space, once a data directory is open."""
         self.quorum_has_space = False
         """The other members can continue without this one, so its lack of space is no reason to refuse writes."""
+        self.quorum_may_have_space = False
+        """The other members have yet to be asked. Until then a client retries a refused write, and does not fail it."""
         self.leader_refusal: SpaceRefusal | None = None
         """What the leader refuses, if this replica forwards writes to it."""
         self.set(Condition.JOINING)
@@ -61,8 +70,11 @@ class Availability:
 
     def set(self, condition: Condition, message: str = "") -> None:
         """Record that ``condition`` holds, optionally with a more specific message."""
+        begins = condition not in self._messages
         self._messages[condition] = message or condition.value
         self._update()
+        if begins:
+            self.on_set()
 
     def clear(self, condition: Condition) -> None:
         """Record that ``condition`` does not hold."""
@@ -84,13 +96,20 @@ class Availability:
         """Whether the replica takes part in consensus. A drained one does."""
         return self._messages.keys() <= {Condition.DRAINED, Condition.ISOLATED}
 
-    def refusal(self, *, removing: bool = False) -> tuple[wire.Code, str] | None:
+    def write_problem(self, *, gateway: bool = False) -> str:
+        """Return the condition that keeps a write from being proposed here; empty if none does.
+
+        A drain does not, since it may leave no other leader. A stop lets a ``gateway`` finish its calls.
+        """
+        return self.fault or ("" if gateway else self.message(Condition.STOPPING))
+
+    def refusal(self, *, removing: bool = False, gateway: bool = False) -> tuple[wire.Code, str] | None:
         """Return the error for a write, or None if it may be proposed. ``removing``: the write only frees space."""
-        if self.reason:
-            return wire.Code.UNAVAILABLE, self.reason
+        if self.reason and (problem := self.write_problem(gateway=gateway)):
+            return wire.Code.UNAVAILABLE, problem
         full = self.nearly_full(removing=removing)
         if full is not None and not self.quorum_has_space:
-            return wire.Code.STORAGE_FULL, full
+            return wire.Code.OVERLOADED if self.quorum_may_have_space else wire.Code.STORAGE_FULL, full
         leader = self.leader_refusal
         if leader is None:
             return None

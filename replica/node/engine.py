@@ -297,6 +297,7 @@ class Engine:
         self.failed.set_result(failure)
         self.availability.set(Condition.FAILED)
         self.sessions.close_all(wire.Code.UNAVAILABLE, Condition.FAILED.value)
+        self.watches.end_all(wire.Code.UNAVAILABLE, Condition.FAILED.value)
 
     def halt(self) -> None:
         """Permanently stop the loop and all sliced jobs."""
@@ -414,11 +415,13 @@ class Engine:
         member = self.driver.configuration.member(leader) if leader else None
         return (0, "") if member is None else (member.replica, self.address_of(member)[1])
 
-    async def await_successor(self, silent: wire.SilentReplica) -> wire.StatusReply:
+    async def await_successor(self, silent: wire.SilentReplica, *, gateway: bool = False) -> wire.StatusReply:
         """Wait briefly until a replica other than ``silent`` leads, and return the part of the status about that."""
         await self.leader_changes.wait_for_successor(silent)
         reply = wire.StatusReply(cluster=self.config.cluster, replica=self.config.replica)
-        if self.running and not self.availability.reason:  # the client will connect here
+        if self.running and not (
+            self.availability.fault if gateway else self.availability.reason
+        ):  # the client will connect here
             reply.leader, reply.leader_address = self.leader()
             reply.epoch, reply.ballot = self.driver.epoch, self.driver.status().ballot
             reply.revision = self.state.machine.revision

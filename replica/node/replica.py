@@ -9,6 +9,7 @@ import asyncio
 import resource
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeAlias, cast
 
 from replica.consensus.interface import Yield
@@ -57,6 +58,10 @@ HAND_OVER_S: Final = 1.0
 STOP_GRACE_S: Final = 0.5
 """How long clients have to receive their last frames."""
 
+FINISH_WRITES_S: Final = 3.0
+FINISH_POLL_S: Final = 0.01
+"""How long a stopping replica first waits for the results of its gateway's writes, and how often it looks."""
+
 FLUSH_TIMEOUT_S: Final = 10.0
 """How long a stopping replica waits for pending disk writes."""
 
@@ -69,6 +74,10 @@ class Gateway(Protocol):
     @property
     def probes(self) -> HttpProbes:
         """Health probes, which the metrics listener serves too."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether a call is running that may take effect without an answer if the gateway closes now."""
 
     def http_handlers(self) -> dict[str, Any]:
         """Return the arguments of `create_server` that handle plain HTTP requests."""
@@ -251,6 +260,7 @@ class Replica:
         if engine.running:
             await self._transfer_leadership()
         engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
+        await self._finish_gateway_calls()
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
         if self._gateway is not None:
@@ -277,6 +287,12 @@ class Replica:
             self.metrics_server.close()
         engine.flush_logs(force=True)
         self.disk.close()
+
+    async def _finish_gateway_calls(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_WRITES_S):
+                while self._gateway is not None and self._gateway.busy:  # noqa: ASYNC110 - events would slow each put
+                    await asyncio.sleep(FINISH_POLL_S)
 
     async def _transfer_leadership(self) -> None:
         """Step down, so that the other members need not wait for an election timeout, or for a read lease to expire."""

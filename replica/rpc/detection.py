@@ -12,7 +12,10 @@ from .link import Link
 from .tls import HTTP1
 
 Http1 = Callable[[], asyncio.Protocol]
-"""A factory for HTTP/1.1 protocols. The protocol gets ``connection_made`` and then every received byte."""
+"""A factory for HTTP/1.1 protocols. The protocol gets ``connection_made`` and then every received byte.
+
+If it has a method ``shut_down``, that asks it to close the connection after the running request.
+"""
 
 _UNSUPPORTED_TEXT: Final = b"This port speaks gRPC, which needs HTTP/2.\n"
 
@@ -106,6 +109,10 @@ class ProtocolDetector(asyncio.Protocol):
         elif self._transport is not None:
             self._transport.abort()
             self.connection_lost(None)
+
+    def shut_down(self) -> None:
+        """Close the connection once it has no running request."""
+        getattr(self._http1, "shut_down", self.abort)()
 
     def abort(self) -> None:
         """Close the connection immediately."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Final, NamedTuple, NoReturn
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple, NoReturn, Self
 
 from .bounds import READ_AHEAD_BYTES
 from .call import Call
@@ -89,6 +89,22 @@ class Inbox:
         return message
 
 
+class _Requests:
+    """The requests of a stream. Unlike a generator, it can be read on after a reader was cancelled."""
+
+    def __init__(self, inbox: Inbox, deserialize: Callable[[bytes], Any]) -> None:
+        self._inbox = inbox
+        self._deserialize = deserialize
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        if (message := await self._inbox.get()) is None:
+            raise StopAsyncIteration
+        return self._deserialize(message)
+
+
 def pairs(metadata: Iterable[Any] | None) -> Metadata:
     """Convert any form of metadata that grpcio accepts to `Metadata`."""
     return tuple((key, value) for key, value in metadata or ())
@@ -151,7 +167,7 @@ class Context:
         kinds = (
             "stream" if streaming else "unary" for streaming in (handler.request_streaming, handler.response_streaming)
         )
-        request = self._requests() if handler.request_streaming else await self._request()
+        request = _Requests(self._inbox, self._deserialize) if handler.request_streaming else await self._request()
         if not (handler.request_streaming or handler.response_streaming):
             self._call.request = request
         response = getattr(handler, "_".join(kinds))(request, self)
@@ -175,10 +191,6 @@ class Context:
         if message is None:
             raise RpcError(Status.INTERNAL, "the call ended without a request")
         return self._deserialize(message)
-
-    async def _requests(self) -> AsyncIterator[Any]:
-        while (message := await self._inbox.get()) is not None:
-            yield self._deserialize(message)
 
     def _deserialize(self, message: bytes) -> Any:
         read = self._handler.request_deserializer
@@ -255,6 +267,11 @@ class Context:
     def local(self) -> SocketAddress | None:
         """Return the address to which the client connected. grpcio's context has no such method."""
         return self._call.local
+
+    @property
+    def call(self) -> Call:
+        """The underlying call. grpcio's context has no such property."""
+        return self._call
 
     def auth_context(self) -> dict[str, list[bytes]]:
         """Return the fields of the client's certificate."""

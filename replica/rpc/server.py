@@ -246,6 +246,8 @@ class Server:
             task.cancel()
         for link in list(self._links):
             link.connection.shut_down()
+        for detector in list(self._detectors):
+            detector.shut_down()
 
     async def stop(self, grace: float | None = None) -> None:
         """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
@@ -254,8 +256,9 @@ class Server:
         """
         handshakes = list(self._handshakes)
         self.shut_down()
-        if self._links and grace:
-            await asyncio.wait([link.lost for link in self._links], timeout=grace)
+        closing = [*(link.lost for link in self._links), *(detector.lost for detector in self._detectors)]
+        if closing and grace:
+            await asyncio.wait(closing, timeout=grace)
         for link in list(self._links):
             link.abort("the server stopped")
         detectors = list(self._detectors)

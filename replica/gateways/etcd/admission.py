@@ -7,20 +7,20 @@ authenticated or the replica is cut off, and counts toward its client's stream l
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from replica.client.errors import Closed, Indefinite, SynodError, Unauthenticated, Unavailable
+from replica.client.errors import Closed, Indefinite, Overloaded, Unauthenticated, Unavailable
 from replica.gateways.authorizer import to_client_error
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
-from replica.node.availability import Condition
 from replica.node.clients.access import AccessDenied, Grant, TooManyAttempts
 from replica.rpc import RpcError, Status
 from replica.transport.security import common_name
 
 from . import errors
-from .services import Caller, Method
+from .services import Caller, Method, StreamLogin
 from .stream_guards import StreamGuards
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
@@ -50,26 +50,27 @@ class AdmissionController:
         """The last caller's metadata, certificate and grant. Calls with the same headers share their metadata."""
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """Admit a call without waiting, and return its grant. After `AccessDenied`, use `run_unary`."""
-        self._check_available(caller)
+        """Admit a call at once, and return its grant. After `AccessDenied` or `Interrupted`, the router runs it."""
+        if self._store.forwarding:
+            raise Interrupted("this replica forwards its calls")
+        self._store.check()
         return self._charge(method, caller, self._identify(caller))
 
     async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
         """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
-        self._store.engine.listeners.enter_call(caller.local)
-        if method.open:
-            return await self._run_open(method, request, caller)
-        self._check_available(caller)
-        return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))
-
-    async def _run_open(self, method: Method, request: Any, caller: Caller) -> Any:
-        began = asyncio.get_running_loop().time()
+        if not (method.diagnostic and self._store.engine.availability.fault):
+            self._store.check()
+        if not method.open:
+            return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))
         try:
-            self._check_available(caller)
             return await method.handler(request, caller)
-        except (Unavailable, Indefinite, Closed) as error:
+        except (Indefinite, Closed, Overloaded) as error:
             # The Go client logs in to reopen a stream, and closes its watches if that fails with any of etcd's errors.
-            raise await _to_retryable(error, caller, began) from None
+            raise Unavailable(error.reason) from None
+
+    def interrupt_streams(self) -> None:
+        """End the handlers whose relay is `Relay.cancellable` with `Interrupted`."""
+        self._guards.interrupt()
 
     async def authenticate(self, caller: Caller) -> Grant | None:
         """Return the caller's grant, catching up before a denial. Raises `RpcError` or `SynodError`."""
@@ -97,11 +98,6 @@ class AdmissionController:
             raise AccessDenied("authentication may have been enabled at another replica", known=False)
         return None
 
-    def _check_available(self, caller: Caller) -> None:
-        self._store.check()
-        if self._store.engine.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
-            raise errors.NO_LEADER.error()
-
     def _charge(self, method: Method, caller: Caller, grant: Grant | None) -> Grant | None:
         """Return the grant, unless the call exceeds the caller's write rate limit."""
         if method.writes and not self._allow_write(caller, grant):
@@ -122,16 +118,28 @@ class AdmissionController:
                 await asyncio.sleep(RATE_LIMIT_POLL_S)
             yield request
 
-    async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
-        """Admit a streaming call and yield its responses. Converts `SynodError` to `RpcError`."""
+    async def _authenticate_stream(self, caller: Caller, login: StreamLogin) -> Grant | None:
+        grant = self._access.resume_grant(login.principal, login.login) if login.principal else None
+        try:
+            grant = grant or self._store.authorizer.outlive_login(await self.authenticate(caller))
+        except Unauthenticated as error:
+            if login.resumed:
+                raise Unavailable(error.reason) from None  # the client logs in again to reopen the stream
+            raise
+        if grant is not None:
+            login.principal, login.login = grant.principal, grant.login
+        return grant
+
+    async def run_stream(self, method: Method, request: Any, caller: Caller, login: StreamLogin) -> AsyncGenerator[Any]:
+        """Admit a streaming call, record its ``login``, and yield its responses. Raises `RpcError` or `SynodError`."""
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
+        movable = method.relay is not None and method.relay.cancellable
         client = None
-        began = asyncio.get_running_loop().time()
         try:
-            self._check_available(caller)
+            self._store.check()
             try:
-                grant = self._store.authorizer.outlive_login(await self.authenticate(caller))
+                grant = await self._authenticate_stream(caller, login)
             except Unauthenticated as error:
                 if method.rejection is not None and await anext(request, None) is not None:
                     yield method.rejection(errors.to_rpc_error(error))
@@ -140,34 +148,23 @@ class AdmissionController:
                 client = callers.enter(caller.auth, caller.peer, grant)
                 if client.streams > streams_max:
                     problem = f"synod: {client.name} has {streams_max} streams to this replica already"
-                    raise RpcError(Status.RESOURCE_EXHAUSTED, problem)
+                    raise RpcError(Status.UNAVAILABLE if login.resumed else Status.RESOURCE_EXHAUSTED, problem)
             if method.writes and method.takes_stream:
                 request = self._throttle(request, caller, grant)
-            with self._guards.open(grant, needs_leader=REQUIRE_LEADER in caller.metadata) as guard:
+            with self._guards.open(grant, needs_leader=REQUIRE_LEADER in caller.metadata, movable=movable) as guard:
                 async with aclosing(method.handler(request, grant)) as responses:
                     async for message in responses:
                         guard.check()
                         guard.idle = False
                         yield message
+                        if guard.denial is not None:
+                            raise guard.denial
                         guard.idle = True
-        except Unavailable as error:
-            raise await _to_retryable(error, caller, began) from None
-        except SynodError as error:
-            raise errors.to_rpc_error(error) from None
+        except Overloaded as error:
+            raise Unavailable(error.reason) from None  # it will pass, and clients give a stream up for etcd's code
         finally:
             if callers is not None and client is not None:
                 callers.leave(client)
-
-
-async def _to_retryable(error: SynodError, caller: Caller, began: float) -> RpcError:
-    """Return the error after which a client tries again, once `REOPEN_INTERVAL_S` has passed since ``began``.
-
-    etcd's Go client closes a watch for good after "no leader". So only a caller that asked for a leader receives that.
-    """
-    if REQUIRE_LEADER in caller.metadata:
-        return errors.to_rpc_error(error)
-    await asyncio.sleep(began + REOPEN_INTERVAL_S - asyncio.get_running_loop().time())
-    return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
 
 
 def _token_of(caller: Caller) -> str:

@@ -14,10 +14,12 @@ from typing import Any, Final
 
 import msgspec
 
+from replica.client.errors import Unavailable
 from replica.consensus.interface import Reject
 from replica.gateways.store import REQUEST_TIMEOUT_S, Peers, Store
 from replica.kv import operations as kv
 from replica.kv.batches import decode_results, encode_operations
+from replica.node.availability import Condition
 from replica.node.clients.access import Grant
 from replica.rpc import Call, RpcError, Server, Status
 from replica.wire.etcd import rpc_pb2 as pb
@@ -86,7 +88,7 @@ class Alarms:
     async def _forward_to_leader(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
         leader, _ = self._store.engine.leader()
         if not self._peers.reaches(leader):
-            raise errors.NO_LEADER.error()
+            raise Unavailable("the leader cannot be reached; no alarm was changed")
         async with self._peers.channel(leader, message_bytes_max=1 << 16) as channel:
             answer = await channel.unary(
                 f"/{SERVICE}/Alarm",
@@ -120,9 +122,19 @@ class Alarms:
         alarms = [pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in sorted(members)]
         return pb.AlarmResponse(header=self._headers.now(), alarms=alarms)
 
+    def _add_own(self, request: pb.AlarmRequest, response: pb.AlarmResponse) -> pb.AlarmResponse:
+        """Add this replica's alarm to another member's list."""
+        availability = self._store.engine.availability
+        kind = pb.CORRUPT if Condition.DAMAGED in availability else pb.NOSPACE
+        own = pb.AlarmMember(memberID=self._store.engine.config.replica, alarm=kind)
+        is_listed = request.action == request.GET and request.alarm in {pb.NONE, kind}
+        if is_listed and (kind == pb.CORRUPT or Condition.LOW_DISK in availability) and own not in response.alarms:
+            response.alarms.append(own)
+        return response
+
     def methods(self) -> list[Method]:
         """Return the methods served to clients."""
-        return [Method(SERVICE, "Alarm", pb.AlarmRequest, self.alarm, "/maintenance/alarm")]
+        return [Method(SERVICE, "Alarm", pb.AlarmRequest, self.alarm, "/maintenance/alarm", localize=self._add_own)]
 
     def serve_peers(self, server: Server, authorize: Callable[[Call], None]) -> None:
         """Serve alarm requests forwarded by peers. ``authorize`` raises `RpcError` for any other caller."""

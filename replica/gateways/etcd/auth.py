@@ -6,6 +6,7 @@ its tokens are listed as users, and their three levels as roles.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -15,10 +16,11 @@ from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.auth.records import TO_END, Access, Permission, Role, User
 from replica.kv.auth.state import AuthState
-from replica.node.clients.access import AccessDenied, Grant, TooManyAttempts
+from replica.node.clients.access import AccessDenied, Grant, LoginShed, TooManyAttempts
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
+from .admission import REOPEN_INTERVAL_S
 from .headers import Headers
 from .permissions import from_etcd_permission, to_etcd_permission
 from .services import Caller, Method
@@ -51,6 +53,12 @@ class AuthService:
         except TooManyAttempts as denied:
             self.logins["ResourceExhausted"] += 1
             raise errors.too_many_attempts(denied) from None
+        except LoginShed:
+            self.logins["ResourceExhausted"] += 1
+            if not errors.is_go_client(caller.metadata):
+                raise
+            await asyncio.sleep(REOPEN_INTERVAL_S)
+            raise errors.RETRY_ELSEWHERE.error() from None  # its release 3.4 repeats a login after no other error
         except AccessDenied:
             self.logins["InvalidArgument"] += 1
             raise errors.AUTH_FAILED.error() from None

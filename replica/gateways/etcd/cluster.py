@@ -31,6 +31,14 @@ class ClusterService:
         members = [self._to_etcd_member(member) for member in self._store.configuration.members]
         return pb.MemberListResponse(header=self._headers.now(), members=members)
 
+    def _readdress(self, _request: pb.MemberListRequest, response: pb.MemberListResponse) -> pb.MemberListResponse:
+        """Replace the main addresses in another member's list by those of the caller's listener."""
+        for member in response.members:
+            for index, url in enumerate(member.clientURLs):
+                scheme, _, main = url.partition("://")
+                member.clientURLs[index] = f"{scheme}://{self._store.engine.listeners.for_caller(member.ID, main)}"
+        return response
+
     def _client_address(self, member: Member) -> str:
         engine = self._store.engine
         return engine.listeners.for_caller(member.replica, engine.address_of(member)[1])
@@ -58,7 +66,15 @@ class ClusterService:
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         return [
-            Method(SERVICE, "MemberList", pb.MemberListRequest, self.list_members, "/cluster/member/list", open=True),
+            Method(
+                SERVICE,
+                "MemberList",
+                pb.MemberListRequest,
+                self.list_members,
+                "/cluster/member/list",
+                open=True,
+                localize=self._readdress,
+            ),
             Method(SERVICE, "MemberAdd", pb.MemberAddRequest, self.reject_change, "/cluster/member/add"),
             Method(SERVICE, "MemberRemove", pb.MemberRemoveRequest, self.reject_change, "/cluster/member/remove"),
             Method(SERVICE, "MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "/cluster/member/update"),

@@ -1,11 +1,16 @@
 """etcd's gRPC error codes and texts, and the mapping from Synod's errors to them.
 
 Clients match on etcd's texts, so they must stay exact. Errors that etcd does not have begin with `synod:`.
+
+The Go client closes a watch for good if its stream ends with `NO_LEADER`, or with a status other than ``UNAVAILABLE``
+and ``INTERNAL``. It does so too if the login before the stream fails in that way, or with any of etcd's texts. So only
+a denial, a configured limit or `NO_SPACE` may cause those. It repeats a read after ``UNAVAILABLE``.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
 
 from replica.client import errors as client
 from replica.kv.operations import AuthFailure, ReasonCode
@@ -67,6 +72,12 @@ TIMED_OUT: Final = _etcd_error(Status.UNAVAILABLE, "request timed out, possibly 
 NO_SPACE: Final = _etcd_error(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
 TOO_MANY_REQUESTS: Final = _etcd_error(Status.RESOURCE_EXHAUSTED, "too many requests")
 
+RETRY_ELSEWHERE: Final = EtcdError(Status.UNAVAILABLE, "there is no connection available")
+"""After this text the Go client repeats any call, even a write, at its next endpoint. It must have had no effect."""
+
+GO_CLIENT_FIELD: Final = "client-api-version"
+"""Metadata that the Go client adds to every call."""
+
 _BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
     (client.Compacted, COMPACTED),
     (client.FutureRevision, FUTURE_REVISION),
@@ -75,7 +86,6 @@ _BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
     (client.TooLarge, TOO_LARGE),
     (client.StorageFull, NO_SPACE),
     (client.Overloaded, TOO_MANY_REQUESTS),
-    (client.Unavailable, NO_LEADER),
     (client.Closed, STOPPED),
     (client.Indefinite, TIMED_OUT),
     (client.Unauthenticated, INVALID_TOKEN),
@@ -98,14 +108,19 @@ _BY_AUTH_FAILURE: Final = {
 }
 
 
+def is_go_client(metadata: Iterable[tuple[str, Any]]) -> bool:
+    """Return True if the caller understands `RETRY_ELSEWHERE`. Other clients get a text that says more."""
+    return any(name == GO_CLIENT_FIELD for name, _ in metadata)
+
+
 def too_many_attempts(denial: Exception) -> RpcError:
     """Return the error for a password that was not verified. etcd has no such limit."""
     return RpcError(Status.RESOURCE_EXHAUSTED, f"synod: {denial}")
 
 
 def to_rpc_error(error: client.SynodError) -> RpcError:
-    """Convert a Synod error to the error that an etcd client receives."""
-    if isinstance(error, client.Importing):
+    """Convert a Synod error to the error that an etcd client receives. Only the router knows if `NO_LEADER` holds."""
+    if isinstance(error, client.Importing | client.Unavailable):
         return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
     if isinstance(error, client.Unauthenticated) and error.reason_code == ReasonCode.ANONYMOUS:
         # On INVALID_TOKEN, a client without a user name would try a hundred times to get a new token.

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from importlib.util import find_spec
 from typing import Any
 
 from replica.gateways.store import Storage, Store
 from replica.node.engine import Engine
 from replica.node.maintenance.reachability import nominal_leader
-from replica.rpc import Server
+from replica.rpc import Call, Server
 from replica.transport import Transport
 
 from . import services
@@ -17,6 +18,8 @@ from .alarms import Alarms
 from .auth import AuthService
 from .cluster import ClusterService
 from .elections import ElectionService
+from .forwarding.router import Router
+from .forwarding.server import ForwardingServer
 from .headers import Headers
 from .http import HttpRouter
 from .kv import KVService
@@ -32,7 +35,10 @@ from .watch import WatchService
 class Gateway:
     """The etcd API of one replica."""
 
-    def __init__(self, engine: Engine, peers: Transport, storage: Storage) -> None:
+    def __init__(
+        self, engine: Engine, peers: Transport, storage: Storage, authorize_member: Callable[[Call], None]
+    ) -> None:
+        """``authorize_member`` raises `RpcError` unless a call on the peer listener comes from a member."""
         self.store = Store(engine, peers, storage)
         headers = Headers(self.store)
         auth = AuthService(self.store, headers)
@@ -51,12 +57,21 @@ class Gateway:
             *ClusterService(self.store, headers).methods(),
         ]
         self.probes = Probes(self.store, self.alarms)
-        self.routes = HttpRouter(self.store, self.methods, self.admission, self.probes)
+        self._router = Router(self.store, self.admission, peers)
+        self._forwarded = ForwardingServer(self.store, self.methods, self.admission, authorize_member)
+        self._forwarded.add_to(peers.listener)
+        self.alarms.serve_peers(peers.listener, authorize_member)
+        self.routes = HttpRouter(self.store, self.methods, self.admission, self._router, self.probes)
         engine.metrics.registry.register(EtcdMetrics(engine.metrics, auth.logins))
 
     def add_to(self, server: Server) -> None:
         """Register the gRPC services on ``server``."""
-        services.add_to(server, self.methods, self.admission)
+        services.add_to(server, self.methods, self._router)
+
+    @property
+    def busy(self) -> bool:
+        """Whether a write awaits its result, or a unary call is forwarded from or to this replica."""
+        return self.store.writing or bool(self._router.forwarded_calls or self._forwarded.unary_calls)
 
     def http_handlers(self) -> dict[str, Any]:
         """Return the handlers for plain HTTP. HTTP/1.1 is served only if ``h11`` is installed."""

@@ -54,7 +54,8 @@ class Headers:
 
     def _refresh_term(self) -> None:
         self._term_until = monotonic() + TERM_CACHE_S
-        driver = self._store.engine.driver
+        if (driver := self._store.engine.member_driver) is None:
+            return
         # Without a single leader the replicas' ballots may differ, and clients such as Patroni take a lower term for a
         # stale member. So all report the epoch's highest term.
         lowest = 1 if driver.capabilities.routing == "leader" else (driver.epoch << 32) - 1

@@ -31,7 +31,7 @@ from .http2 import Http2Exchange
 from .http_messages import JSON, TEXT, Request, Response
 from .maintenance import CLUSTER_VERSION, VERSION
 from .probes import CHECKS, Probes
-from .services import CallerInfo, Method
+from .services import Admission, CallerInfo, Method
 
 PREFIXES: Final = ("/v3", "/v3beta")
 
@@ -66,11 +66,14 @@ class HttpError(Exception):
 class HttpRouter:
     """Routes HTTP requests. Calling it creates the asyncio protocol of an HTTP/1.1 connection."""
 
-    def __init__(self, store: Store, methods: Iterable[Method], admission: AdmissionController, probes: Probes) -> None:
+    def __init__(
+        self, store: Store, methods: Iterable[Method], admission: AdmissionController, router: Admission, probes: Probes
+    ) -> None:
         self._probes = probes
         self._writer = messages.ResponseWriter()
         self._store = store
         self._admission = admission
+        self._router = router
         self._methods = {
             prefix + path: method
             for method in methods
@@ -178,7 +181,7 @@ class HttpRouter:
                 await self._stream(method, requests, caller, response)
             else:
                 unary = requests[0]
-                message = await self._admission.run_unary(method, unary, caller)
+                message = await self._router.run_unary(method, unary, caller)
                 response.send(200, await self._writer.write(message), JSON)
             status = Status.OK
         except messages.MalformedRequest as error:
@@ -200,7 +203,7 @@ class HttpRouter:
             for request in requests:
                 yield request
 
-        stream = self._admission.run_stream(method, request_stream() if method.takes_stream else requests[0], caller)
+        stream = self._router.run_stream(method, request_stream() if method.takes_stream else requests[0], caller)
         try:
             async for message in stream:
                 await response.send_chunk(b'{"result":' + await self._writer.write(message) + b"}\n")

@@ -65,6 +65,13 @@ class Http1Connection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._writable = asyncio.Event()
         self._writable.set()
+        self._closing = False
+
+    def shut_down(self) -> None:
+        """Accept no further request, and close the connection after the response to the running one."""
+        self._closing = True
+        if self._task is None and self._http.their_state is h11.IDLE:
+            self._transport.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -124,6 +131,8 @@ class Http1Connection(asyncio.Protocol):
             self._reject(error.error_status_hint, f"malformed HTTP/1.1 request: {error}")
 
     def _send(self, event: Any) -> None:
+        if self._closing and isinstance(event, h11.Response):
+            event = h11.Response(status_code=event.status_code, headers=[*event.headers, (b"connection", b"close")])
         data = self._http.send(event)
         if data and not self._transport.is_closing():
             self._transport.write(data)
@@ -158,7 +167,7 @@ class Http1Connection(asyncio.Protocol):
         self._task = None
         if self._transport.is_closing():
             return
-        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
+        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE and not self._closing:
             self._http.start_next_cycle()
             self._start_idle_timer()
             self._parse_request()

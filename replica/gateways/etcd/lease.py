@@ -19,6 +19,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
 from .alarms import Alarms
+from .forwarding.relays import KeepAliveRelay
 from .headers import Headers
 from .services import Method, retrieve_exception
 
@@ -170,7 +171,7 @@ class LeaseService:
         def under_kv_too(name: str, request: Any, handler: Any, path: str, *, writes: bool = False) -> Method:
             return Method(SERVICE, name, request, handler, path, json_aliases=(f"/kv{path}",), writes=writes)
 
-        bidirectional = partial(Method, streams=True, takes_stream=True, writes=True)
+        bidirectional = partial(Method, streams=True, takes_stream=True, writes=True, relay=KeepAliveRelay)
         return [
             Method(SERVICE, "LeaseGrant", pb.LeaseGrantRequest, self.grant, "/lease/grant", writes=True),
             under_kv_too("LeaseRevoke", pb.LeaseRevokeRequest, self.revoke, "/lease/revoke", writes=True),

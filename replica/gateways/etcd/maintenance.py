@@ -47,8 +47,14 @@ class MaintenanceService:
 
     async def status(self, _request: pb.StatusRequest, _grant: Grant | None) -> pb.StatusResponse:
         """Return this replica's status."""
+        return self._describe(self._nominal_leader() if self._store.engine.running else 0)
+
+    def _localize_status(self, _request: pb.StatusRequest, upstream: pb.StatusResponse) -> pb.StatusResponse:
+        """Return this replica's status to a caller that another member has authenticated, with that one's leader."""
+        return self._describe(upstream.leader)
+
+    def _describe(self, leader: int) -> pb.StatusResponse:
         engine = self._store.engine
-        status = engine.driver.status()
         used = self._store.storage.state_bytes()
         problem = (
             engine.availability.reason
@@ -61,8 +67,8 @@ class MaintenanceService:
             version=VERSION,
             dbSize=used,
             dbSizeInUse=used,
-            leader=self._nominal_leader(),
-            raftIndex=reach(status.decided),
+            leader=leader,
+            raftIndex=reach(engine.driver.status().decided) if engine.started else 0,
             raftTerm=self._headers.term,
             raftAppliedIndex=engine.state.progress,
             errors=[problem] if problem else [],
@@ -129,12 +135,21 @@ class MaintenanceService:
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         aliases = ("/maintenance/hash",)  # without a revision, HashKV returns the same checksum as Hash
+        local = partial(Method, local=True)
         return [
-            Method(SERVICE, "Status", pb.StatusRequest, self.status, "/maintenance/status"),
-            Method(SERVICE, "Defragment", pb.DefragmentRequest, self.defragment, "/maintenance/defragment"),
-            Method(SERVICE, "MoveLeader", pb.MoveLeaderRequest, self.move_leader, "/maintenance/transfer-leadership"),
+            Method(
+                SERVICE,
+                "Status",
+                pb.StatusRequest,
+                self.status,
+                "/maintenance/status",
+                diagnostic=True,
+                localize=self._localize_status,
+            ),
+            local(SERVICE, "Defragment", pb.DefragmentRequest, self.defragment, "/maintenance/defragment"),
+            local(SERVICE, "MoveLeader", pb.MoveLeaderRequest, self.move_leader, "/maintenance/transfer-leadership"),
             Method(SERVICE, "Downgrade", pb.DowngradeRequest, self.downgrade, "/maintenance/downgrade"),
-            Method(SERVICE, "HashKV", pb.HashKVRequest, self.hash_kv, "/maintenance/hashkv", json_aliases=aliases),
-            Method(SERVICE, "Hash", pb.HashRequest, self.hash),
+            local(SERVICE, "HashKV", pb.HashKVRequest, self.hash_kv, "/maintenance/hashkv", json_aliases=aliases),
+            local(SERVICE, "Hash", pb.HashRequest, self.hash),
             Method(SERVICE, "Snapshot", pb.SnapshotRequest, self.snapshot, "/maintenance/snapshot", streams=True),
         ]

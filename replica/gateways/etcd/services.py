@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
 
 from replica.client.errors import SynodError
 from replica.client.session.connection import Waiter
+from replica.gateways.errors import Interrupted
 from replica.node.clients.access import SYSTEM_GRANT, AccessDenied, Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.rpc.link import SocketAddress
@@ -47,6 +48,37 @@ class FastPath(NamedTuple):
     """Checks a read's request once its result is there. Raises `SynodError`."""
 
 
+class Relay(Protocol):
+    """Continues one client's stream across *attempts* at different members (`replica.gateways.etcd.forwarding`)."""
+
+    checkpoint: ClassVar[Message | None]
+    """A request whose response brings the relay up to date before a planned move."""
+    cancellable: ClassVar[bool]
+    """The handler may be cancelled at any time. Otherwise it raises `Interrupted` itself."""
+
+    def __init__(self, request: Any, /) -> None:
+        """``request`` is the handler's argument. As an iterator, it must survive the cancellation of its reader."""
+
+    def begin(self, *, forwarded: bool) -> Any:
+        """Return the handler's argument for the next attempt."""
+
+    def translate(self, response: Any, /) -> Sequence[Any]:
+        """Return what the client receives for a response."""
+
+    def interrupted(self, interruption: Interrupted, /) -> None:
+        """Handle the end of an attempt."""
+
+
+class StreamLogin(msgspec.Struct):
+    """The caller that a stream was admitted for. It moves with the stream, whose token may have expired since."""
+
+    principal: bytes = b""
+    login: bytes = b""
+    """Both as in `Grant`."""
+    resumed: bool = False
+    """The client has had responses from an earlier attempt."""
+
+
 class Method(msgspec.Struct, frozen=True):
     """One method of a service."""
 
@@ -71,6 +103,13 @@ class Method(msgspec.Struct, frozen=True):
     """The method needs no authentication. Its handler receives the `Caller` instead of a grant."""
     rejection: Callable[[RpcError], Message] | None = None
     """Builds the response to the first request of a stream whose caller is not authenticated."""
+    local: bool = False
+    """The call acts on this replica, so it is never forwarded."""
+    diagnostic: bool = False
+    """The handler also works while the replica cannot serve."""
+    localize: Callable[[Any, Any], Message] | None = None
+    """Takes a forwarded call's request and response, and replaces what the response says about the other member."""
+    relay: type[Relay] | None = None
 
 
 class CallerInfo(NamedTuple):
@@ -86,13 +125,16 @@ Caller: TypeAlias = Call | CallerInfo
 
 
 class Admission(Protocol):
-    """Admission control; see `replica.gateways.etcd.admission`."""
+    """Admits and runs calls; see `replica.gateways.etcd.forwarding.router`."""
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """Admit a call without waiting, and return its grant. After `AccessDenied`, use `run_unary`."""
+        """Admit a call at once, and return its grant. After `AccessDenied` or `Interrupted`, use `run_unary`."""
+
+    def to_rpc_error(self, error: SynodError) -> RpcError:
+        """Convert the error of an admitted call."""
 
     async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
-        """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
+        """Admit a unary call and return its response. Raises only `RpcError`."""
 
     def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Admit a streaming call and yield its responses. Raises only `RpcError`."""
@@ -109,7 +151,13 @@ class _PeerAdmission:
         return SYSTEM_GRANT
 
     async def run_unary(self, method: Method, request: Any, call: Call) -> Any:
-        return await method.handler(request, self.admit(method, call))
+        try:
+            return await method.handler(request, self.admit(method, call))
+        except SynodError as error:
+            raise self.to_rpc_error(error) from None
+
+    def to_rpc_error(self, error: SynodError) -> RpcError:
+        return to_rpc_error(error)
 
 
 class _UnaryCall:
@@ -200,8 +248,11 @@ class _UnaryCall:
 
     def set_exception(self, error: BaseException, /) -> None:
         """End the call with an error. A failed call must not stop the replica."""
+        if isinstance(error, Interrupted) and not self._call.done:
+            self._spawn(self._admission.run_unary(self._method, self._request, self._call))
+            return
         if isinstance(error, SynodError):
-            error = to_rpc_error(error)
+            error = self._admission.to_rpc_error(error)
         if isinstance(error, RpcError):
             self._call.end(error.status, error.details())
         elif isinstance(error, DecodeError):
@@ -225,7 +276,7 @@ class _StreamingAdapter:
     def __init__(self, method: Method, admission: Admission) -> None:
         self.request_streaming = method.takes_stream
         self.request_deserializer = method.request.FromString
-        self.response_serializer = _serialize
+        self.response_serializer = serialize
         self._method = method
         self._admission = admission
         self.unary_stream = self.stream_stream = self._stream
@@ -235,7 +286,8 @@ class _StreamingAdapter:
         return self._admission.run_stream(self._method, request, caller)
 
 
-def _serialize(message: Message | SerializedMessage) -> bytes:
+def serialize(message: Message | SerializedMessage) -> bytes:
+    """Encode a response."""
     return message.data if isinstance(message, SerializedMessage) else message.SerializeToString()
 
 

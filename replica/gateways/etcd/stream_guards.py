@@ -9,6 +9,7 @@ from typing import Final
 
 from replica.client.errors import SynodError, Unavailable
 from replica.gateways.authorizer import Authorizer
+from replica.gateways.errors import Interrupted
 from replica.node.availability import Condition
 from replica.node.clients.access import Grant
 from replica.node.engine import Engine
@@ -20,13 +21,14 @@ STREAMS_PER_SLICE: Final = 128
 class StreamGuard:
     """Checks the caller of the stream that the current task serves."""
 
-    def __init__(self, authorizer: Authorizer, grant: Grant | None, *, needs_leader: bool) -> None:
+    def __init__(self, authorizer: Authorizer, grant: Grant | None, *, needs_leader: bool, movable: bool) -> None:
         task = asyncio.current_task()
         assert task is not None
         self.task = task
         self._authorizer = authorizer
         self._grant = grant
         self._needs_leader = needs_leader
+        self._movable = movable
         self.idle = True
         """The task waits in the stream's handler. Only then does its cancellation reach `StreamGuards.open`."""
         self.denial: SynodError | None = None
@@ -35,6 +37,13 @@ class StreamGuard:
         """Raise `SynodError` if the caller may receive no further response."""
         self._authorizer.check_contact()
         self._grant = self._authorizer.refresh(self._grant) or self._grant
+
+    def interrupt(self, problem: str) -> None:
+        """End the handler of a stream that can continue at another member: now, or after the response in hand."""
+        if self._movable and self.denial is None:
+            self.denial = Interrupted(problem)
+            if self.idle:
+                self.task.cancel()
 
     def poll(self, isolated: str) -> None:
         """Interrupt the handler if the stream must end. ``isolated`` says why the replica has no leader, if so."""
@@ -61,9 +70,9 @@ class StreamGuards:
         self._timer: asyncio.Handle | None = None
 
     @contextmanager
-    def open(self, grant: Grant | None, *, needs_leader: bool) -> Iterator[StreamGuard]:
+    def open(self, grant: Grant | None, *, needs_leader: bool, movable: bool) -> Iterator[StreamGuard]:
         """Guard the current task's stream. A denial interrupts the block with a `SynodError`."""
-        guard = StreamGuard(self._authorizer, grant, needs_leader=needs_leader)
+        guard = StreamGuard(self._authorizer, grant, needs_leader=needs_leader, movable=movable)
         self._guards[guard] = None
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._interval_s, self._poll)
@@ -79,6 +88,11 @@ class StreamGuards:
             if not self._guards and self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
+
+    def interrupt(self) -> None:
+        """Move the movable streams away from this replica."""
+        for guard in self._guards:
+            guard.interrupt(self._engine.availability.watch_problem)
 
     def _poll(self) -> None:
         may_deny = self._engine.access.required or Condition.ISOLATED in self._engine.availability

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.client.errors import PermissionDenied, Unavailable
+from replica.client.errors import PermissionDenied
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, Range, WatchBatch, WatchEvent
 from replica.node.clients.access import Grant
@@ -36,15 +36,13 @@ from replica.wire.etcd import kv_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
+from .forwarding.relays import NO_WATCH, WatchesInterrupted, WatchPositions, WatchRelay
 from .headers import Headers
 from .ranges import END, Interval, from_etcd_revision, interval_of, to_etcd_kv, to_etcd_revision
 from .responses import varint
 from .services import Method, SerializedMessage, retrieve_exception
 
 SERVICE: Final = "etcdserverpb.Watch"
-
-NO_WATCH: Final = -1
-"""The watch id of responses that concern no watch, or all of them."""
 
 RESPONSES_MAX: Final = 128
 """With this many responses queued, a stream stops reading requests."""
@@ -107,6 +105,7 @@ class WatchService:
                 streams=True,
                 takes_stream=True,
                 rejection=self._reject,
+                relay=WatchRelay,
             )
         ]
 
@@ -129,15 +128,22 @@ class _Events(NamedTuple):
 class _Watch:
     """One watch of a stream."""
 
-    __slots__ = ("encoded_id", "fragment", "partial", "progress", "spec")
+    __slots__ = ("encoded_id", "fragment", "partial", "progress", "request", "spec")
 
     def __init__(self, id_: int, spec: wire.Watch, request: pb.WatchCreateRequest) -> None:
         self.encoded_id = _WATCH_ID_TAG + varint(id_ % (1 << 64))
         self.spec = spec
+        self.request = request.SerializeToString()
         self.progress = request.progress_notify
         self.fragment = request.fragment
         self.partial: list[bytes] = []
         """The encoded events of an incomplete revision, one entry for each update."""
+
+    def to_request(self) -> pb.WatchCreateRequest:
+        """Return the request with which another member continues the watch."""
+        request = pb.WatchCreateRequest.FromString(self.request)
+        request.start_revision = to_etcd_revision(self.spec.revision)
+        return request
 
 
 class _WatchStream:
@@ -166,6 +172,10 @@ class _WatchStream:
         self._has_capacity = asyncio.Event()
         self._progress_due: int | None = None
         """The least revision that a requested progress notification reports."""
+        self._handling: pb.WatchRequest | None = None
+        """The request that was read, and has had no effect yet."""
+        self._interruption = ""
+        """Why this replica serves the stream no longer. It ends once its queued events are sent."""
 
     def close(self) -> None:
         """Cancel all watches."""
@@ -182,9 +192,13 @@ class _WatchStream:
     async def read(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
         """Handle the client's requests in order."""
         async for request in requests:
+            self._handling = request
             while len(self._responses) >= RESPONSES_MAX:
                 self._has_capacity.clear()
                 await self._has_capacity.wait()
+            if problem := self._interruption or self._store.engine.availability.watch_problem:
+                self._interruption = problem
+                return
             match request.WhichOneof("request_union"):
                 case "create_request":
                     await self._create(request.create_request)
@@ -192,11 +206,10 @@ class _WatchStream:
                     self._cancel(request.cancel_request.watch_id)
                 case "progress_request":
                     await self._request_progress()
+            self._handling = None
             self.wake()
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
-        if unavailable := self._store.engine.availability.watch_problem:
-            raise Unavailable(unavailable)
         await self._store.wait_for_acknowledged()
         id_, problem = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
@@ -309,6 +322,9 @@ class _WatchStream:
                 self._cancel_denied()
                 self._handle_update(self._recipients.pop(), self._update)
                 continue
+            if self._interruption:
+                self._hand_over()
+                continue
             if self._queue_progress():
                 continue
             if reader.done():
@@ -325,6 +341,14 @@ class _WatchStream:
                         await self._wakeup
         self._has_capacity.set()
         return self._responses.popleft()
+
+    def _hand_over(self) -> None:
+        """End the watches that are still open, which reports their positions. With none, raise `WatchesInterrupted`."""
+        if self._source.end_stream(self._client_stream, wire.Code.UNAVAILABLE, self._interruption):
+            return
+        watches = {id_: watch.to_request() for id_, watch in self._watches.items()}
+        positions = WatchPositions(watches, self._next_id, self._handling, self._progress_due is not None)
+        raise WatchesInterrupted(self._interruption, positions)
 
     def _queue_progress(self) -> bool:
         """Queue a requested progress notification if no watch is behind. Return True if one was queued."""
@@ -390,7 +414,7 @@ class _WatchStream:
             watch.partial.clear()
             self._open(watch)
         elif ended.code == wire.Code.UNAVAILABLE:
-            raise Unavailable(ended.message)  # another replica may serve it
+            watch.spec.revision, self._interruption = max(watch.spec.revision, ended.revision), ended.message
         elif ended.code == wire.Code.COMPACTED:
             self._end(id_, compacted=True)
         else:

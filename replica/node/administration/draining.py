@@ -2,8 +2,9 @@
 
 A drained replica keeps voting and replicating, but steps down whenever it becomes the leader, reports itself as not
 serving, and redirects Synod's clients. It can then be stopped or inspected without causing an election.
-etcd's clients cannot be redirected, and do not retry a write. So the gateway keeps serving them, with its session at
-another replica (`Availability.fault`). Draining ends on request or with a restart.
+etcd's clients cannot be redirected, and do not retry a write. So the gateway keeps serving them (`Availability.fault`).
+If no other member serves, as after a crash, a drained replica leads and accepts all clients until one does.
+Draining ends on request or with a restart.
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ async def drain(
                 Status.FAILED_PRECONDITION,
                 f"no other replica became the leader within {TRANSFER_TIMEOUT_S:g} s; this one was not drained",
             ) from None
+    engine.availability.is_last_resort = False
     if request.undo:
         engine.availability.clear(Condition.DRAINED)
     else:

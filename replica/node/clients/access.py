@@ -30,6 +30,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replica.access.passwords import hash_token, parse_password_token
+from replica.client.errors import Unavailable
 from replica.files.textfiles import TextFileError, parse_toml, read_text
 from replica.kv.auth.records import FULL_RIGHTS, SYSTEM_PRINCIPAL, Principal, Rights, Token
 from replica.kv.auth.records import Level as Role
@@ -41,6 +42,7 @@ from replica.wire import typed as wire
 __all__ = [
     "SYSTEM_GRANT",
     "Credentials",
+    "LoginShed",
     "TooManyAttempts",
     "AccessDenied",
     "Grant",
@@ -82,10 +84,14 @@ class AccessDenied(Exception):
 
 
 class TooManyAttempts(AccessDenied):
-    """A password was not verified, because too many were wrong or are waiting."""
+    """A password was not verified, because too many were wrong."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, known=False)
+
+
+class LoginShed(Unavailable):
+    """A password was not verified, because too many are waiting. That is no denial, so clients try again."""
 
 
 class Credentials(NamedTuple):

@@ -133,7 +133,7 @@ class AccessControl:
     async def authenticate(self, token: str, certificate: str = "", peer: str = "") -> Grant | None:
         """Like `identify`, but also verify a `password_token`, catch up before a denial, and audit it.
 
-        Raises `AccessDenied`, or `Unavailable` if the credential is unknown and the replica cannot catch up.
+        Raises `AccessDenied`, `LoginShed`, or `Unavailable` if the replica cannot catch up with an unknown credential.
         """
         return await self.authenticate_client(Credentials(token, certificate, peer))
 
@@ -241,6 +241,13 @@ class AccessControl:
             return grant
         lasting = self.grant_of(Principal(Proof.LOGIN, login.user, login.password_revision))
         return replace(lasting, login=grant.principal)
+
+    def resume_grant(self, principal: bytes, login: bytes) -> Grant | None:
+        """Return the grant of a stream that another replica has admitted, or None if that does not hold here."""
+        if self.required and (decoded := decode_principal(principal)) is not None:
+            with suppress(AccessDenied):
+                return self.refresh(replace(self.grant_of(decoded), login=login))
+        return None
 
     def is_current(self, grant: Grant) -> bool:
         """Return True if a grant needs no `refresh`."""

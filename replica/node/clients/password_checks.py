@@ -3,6 +3,9 @@
 Each pair of a user and a client host has a token bucket of failed attempts, so that guessing is slow and one host
 cannot lock a user out of the others. Verdicts are cached: a client that reconnects costs no second hash, and one that
 repeats an outdated password uses up one attempt.
+
+An attempt that finds the queue full is shed. It is charged too, because it has learned that its password is not in the
+cache. Repeating it is free, since that tests no other password: a client with the right one may retry for ever.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from cachetools import LRUCache
 
 from replica.access.passwords import hash_password, verify_password
 
-from .access import TooManyAttempts
+from .access import LoginShed, TooManyAttempts
 
 FAILURES_MAX: Final = 10
 """Wrong passwords that a host may try for a user in a burst."""
@@ -45,6 +48,8 @@ class PasswordChecker:
         self._worker = asyncio.Lock()
         self._queued: Counter[str] = Counter()
         self._verdicts = LRUCache[bytes, asyncio.Task[bool]](ENTRIES_MAX)
+        self._shed = LRUCache[bytes, bool](ENTRIES_MAX)
+        """The attempts that were charged, but not verified."""
         self._full_at = LRUCache[bytes, float](ENTRIES_MAX)
         """When each token bucket is full again."""
 
@@ -54,7 +59,7 @@ class PasswordChecker:
             return await asyncio.to_thread(hash_password, password)
 
     async def verify(self, user: str, password: str, password_hash: str, host: str) -> bool:
-        """Return True if the password has this hash. Raises `TooManyAttempts`, also for the right password."""
+        """Return True if the password has this hash. Raises `TooManyAttempts` or `LoginShed`, even if it has."""
         now, bucket = self._clock(), self._key(user, host)
         full_at = max(now, self._full_at.get(bucket, now))
         if (wait_s := full_at - now - (FAILURES_MAX - 1) * FAILURE_INTERVAL_S) > 0:
@@ -62,9 +67,11 @@ class PasswordChecker:
         attempt = self._key(user, host, password, password_hash)
         if (verdict := self._verdicts.get(attempt)) is None:
             # Charged before it is verified or shed, or concurrent guesses could probe the cache for free.
-            self._full_at[bucket] = full_at + FAILURE_INTERVAL_S
+            if not self._shed.pop(attempt, False):
+                self._full_at[bucket] = full_at + FAILURE_INTERVAL_S
             if self._queued[host] >= QUEUED_PER_HOST_MAX or self._queued.total() >= QUEUED_MAX:
-                raise TooManyAttempts("too many passwords are waiting to be verified: try again in a few seconds")
+                self._shed[attempt] = True
+                raise LoginShed("too many passwords are waiting to be verified: try again in a few seconds")
             self._queued[host] += 1
             verdict = asyncio.create_task(self._verify(password, password_hash, host, bucket))
             self._verdicts[attempt] = verdict

@@ -296,10 +296,14 @@ class Sessions:
             )
         if len(self._streams) > limits.sessions_attached_max:
             return wire.Code.OVERLOADED, f"{limits.sessions_attached_max} clients are attached to this replica already"
-        if problem := self._backend.availability.reason:
+        availability = self._backend.availability
+        has_no_choice = stream.gateway or availability.is_last_resort
+        if problem := availability.write_problem(gateway=stream.gateway) if has_no_choice else availability.reason:
             return wire.Code.UNAVAILABLE, problem
         # A session is small, and a client needs one to free space in a full store.
-        return self._backend.availability.refusal(removing=True) if hello.session == 0 and hello.nonce else None
+        return (
+            availability.refusal(removing=True, gateway=stream.gateway) if hello.session == 0 and hello.nonce else None
+        )
 
     def _handshake(self, stream: ClientStream, frame: wire.ClientFrame) -> bool:
         hello = frame.hello

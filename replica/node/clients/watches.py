@@ -316,6 +316,12 @@ class Watches:
                 self._wakeups.add(watch.stream, 1, 0)
         self._wakeups.run()
 
+    def end_stream(self, stream: ClientStream, code: wire.Code, message: str) -> bool:
+        """End all watches of one stream. Return False if it had none."""
+        had_watches = bool(self._streams.get(stream))
+        self.end_denied(stream, lambda _first, _last: (code, message))
+        return had_watches
+
     def end_denied(self, stream: ClientStream, check: Callable[[bytes, bytes], tuple[wire.Code, str] | None]) -> None:
         """End the stream's watches for whose interval ``check`` returns an error."""
         for watch in list(self._streams.get(stream, {}).values()):

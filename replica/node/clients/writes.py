@@ -66,9 +66,11 @@ class Writes:
 
     def receive(self, stream: ClientStream, incoming: Any) -> None:
         """Handle the batches of a frame."""
-        refusal = self._backend.availability.refusal()
+        refusal = self._backend.availability.refusal(gateway=stream.gateway)
         # A nearly full store may still accept batches that free space.
-        removals_pass = refusal is not None and self._backend.availability.refusal(removing=True) is None
+        removals_pass = (
+            refusal is not None and self._backend.availability.refusal(removing=True, gateway=stream.gateway) is None
+        )
         session = stream.session
         limits = self._limits
         for batch in incoming:
@@ -192,7 +194,7 @@ class Writes:
     def advance_window(self) -> None:
         """Propose the waiting batches that the window has space for, and refuse those that have waited too long."""
         shedder = self.shedder
-        if shedder.waiting and (reason := self._backend.availability.reason):
+        if shedder.waiting and (reason := self._backend.availability.fault):
             self._refuse_waiting(shedder.take_waiting(), wire.Code.UNAVAILABLE, reason)
         admitted, refused = shedder.advance(monotonic())
         for stream, commands, _ in admitted:

@@ -52,6 +52,8 @@ class DiskWatchdog:
         self._disk = disk
         self._links = links
         self._probed: set[ReplicaId] = set()
+        self._surveyed: set[ReplicaId] = set()
+        """The peers that have answered a probe, or failed to, since space became low."""
         self._announced: dict[ReplicaId, SpaceRefusal] = {}
         """The refusal in the last probe to each peer."""
         self._refusals: dict[ReplicaId | None, tuple[float, SpaceRefusal]] = {}
@@ -73,25 +75,33 @@ class DiskWatchdog:
             engine.health.misplaced_leader = ""
             if engine.running and Condition.LOW_DISK not in engine.availability:
                 low_space = engine.availability.nearly_full() is not None
+                self._track_space_survey(low_space=low_space)
                 self._policy.poll(DiskSample(writer.stall_s, writer.in_flight > 0, low_space))
                 engine.health.misplaced_leader = self._placement.poll(paused=engine.learners.expects_any)
-                self._withdraw_refusal()
+                self._announce_refusal()
                 self._adopt_leaders_refusal()
+
+    def _track_space_survey(self, *, low_space: bool) -> None:
+        engine = self._engine
+        if not low_space:
+            self._surveyed.clear()
+        peers = set(engine.driver.configuration.replicas) - {engine.config.replica}
+        engine.availability.quorum_may_have_space = not peers <= self._surveyed
 
     def _own_refusal(self) -> SpaceRefusal | None:
         engine, availability = self._engine, self._engine.availability
         if not engine.driver.capabilities.follower_writes:
             return None
-        if availability.quorum_has_space:
+        if availability.quorum_has_space or availability.quorum_may_have_space:
             return SpaceRefusal(engine.config.replica)
         return SpaceRefusal(engine.config.replica, availability.nearly_full(), availability.nearly_full(removing=True))
 
-    def _withdraw_refusal(self) -> None:
-        """Probe once more when space is back, so that the peers need not wait for the refusal to expire."""
+    def _announce_refusal(self) -> None:
+        """Probe at once when the refusal begins or ends, so that the peers need not wait for the next probe."""
         own = self._own_refusal()
-        if own is not None and own.adding is None:
+        if own is not None:
             for peer, announced in self._announced.items():
-                if announced != own:
+                if (announced.adding is None) != (own.adding is None):
                     self.probe(peer)
 
     def _adopt_leaders_refusal(self) -> None:
@@ -155,6 +165,7 @@ class DiskWatchdog:
             if self._placement.on_report(peer, report):
                 self._engine.log.info("transferring the leadership to the preferred region", successor=peer)
         self._probed.discard(peer)
+        self._surveyed.add(peer)
 
     def post(self, event: Event) -> None:
         """Queue an event for the protocol."""

@@ -59,7 +59,7 @@ class MemberPort:
         """Answer for this replica, which learns of a new leader as early as any. Raises `StreamLost` for the others."""
         if endpoint != self.endpoints[0]:
             raise StreamLost(f"{endpoint}: a gateway asks only its own replica")
-        return await self._engine.await_successor(silent)
+        return await self._engine.await_successor(silent, gateway=True)
 
     async def close(self) -> None:
         """Do nothing: the port holds no resources besides its streams."""

@@ -9,7 +9,7 @@ from typing import Final
 from replica.driver.catch_up import CatchUpSender
 from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
-from replica.node.config.shared import protections_of
+from replica.node.config.shared import missing_protections
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.peers.learners import LearnerFeed
@@ -82,9 +82,8 @@ class SnapshotServer:
 
     def _check_security(self, query: SnapshotQuery) -> str:
         """Return why a learner would expose data that this replica protects; empty if it would not."""
-        missing = [name for name in protections_of(self._engine.config.security) if name not in query.protections]
-        if (auth := self._engine.access.state) is not None and auth.enabled and "security.tokens" in missing:
-            missing.remove("security.tokens")  # the replicated state keeps anonymous clients out
+        auth_enabled = (auth := self._engine.access.state) is not None and auth.enabled
+        missing = missing_protections(self._engine.config.security, query.protections, auth_enabled=auth_enabled)
         if not missing:
             return ""
         if query.release_feature_level < LEVEL_3:

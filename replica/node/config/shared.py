@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -28,6 +28,14 @@ def protections_of(security: SecurityConfig) -> tuple[str, ...]:
         "security.tokens": security.tokens,
     }
     return tuple(path for path, file in files.items() if file)
+
+
+def missing_protections(security: SecurityConfig, others: Container[str], *, auth_enabled: bool) -> list[str]:
+    """Return the protections of ``security`` without which another replica would expose the data."""
+    missing = [name for name in protections_of(security) if name not in others]
+    if auth_enabled and "security.tokens" in missing:
+        missing.remove("security.tokens")  # the replicated state keeps anonymous clients out
+    return missing
 
 
 def shared_settings(config: NodeConfig) -> dict[str, str]:

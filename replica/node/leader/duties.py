@@ -196,7 +196,7 @@ class LeaderDuties:
         forwards writes: the leader does not see the sessions that are opened there.
         """
         engine = self._engine
-        if not engine.running or engine.availability.reason:
+        if not engine.running or engine.availability.fault:
             return False
         role = engine.driver.status().role
         forwards = role == "follower" and engine.driver.capabilities.follower_writes

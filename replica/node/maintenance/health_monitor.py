@@ -49,8 +49,6 @@ class HealthMonitor:
         self._engine = engine
         self._disk = disk
         self._links = links
-        self.in_contact = False
-        """Whether the last check found that the replica could serve, if it were not drained."""
         self._sync = SyncStallCheck()
         self.apply_lag = ApplyLagCheck()
         self._peers = PeerCheck()
@@ -65,6 +63,11 @@ class HealthMonitor:
         self._others: list[Problem] = []
         """The problems of the last check, except for those of `SyncStallCheck`."""
         self._missed_ticks = 0
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether the last check found that the replica could serve, if it were not drained."""
+        return self._engine.availability.in_contact
 
     async def run(self) -> None:
         """Run the watchdog and follow the certificate files, until cancelled."""
@@ -124,7 +127,7 @@ class HealthMonitor:
                 problems.append(Problem(Check.LEADER_REGION, engine.health.misplaced_leader))
         if stepped_down := engine.availability.message(Condition.STALLED_DISK):
             problems.append(Problem(Check.SYNC_STALL, stepped_down, True, "step-down"))
-        self.in_contact = not reason
+        engine.availability.in_contact = not reason
         reason = engine.availability.reason or reason
         if reason and all(reason != problem.message for problem in problems):
             problems.append(Problem(Check.SERVING, reason, True))

@@ -41,6 +41,9 @@ FLUSH_S: Final = 1.0
 PROGRESS_S: Final = 0.25
 """Interval of keep-alives to clients that wait for sliced work, so that they do not fail over."""
 
+SUCCESSOR_SEARCH_S: Final = 0.5
+"""The pause of a drained replica between two searches for a member that serves. Each costs the members a sync."""
+
 ISOLATED_S: Final = 5.0
 """A replica that is not ready for this long ends its watches, so that their clients fail over."""
 
@@ -120,7 +123,11 @@ class Housekeeper:
             self._links.persist()
         status = engine.driver.status()
         self._sample_waits(status)
-        if Condition.DRAINED in engine.availability and engine.is_leader() and not self._seeks_successor:
+        if (
+            Condition.DRAINED in engine.availability
+            and (engine.is_leader() or status.accepting or engine.availability.is_last_resort)
+            and not self._seeks_successor
+        ):
             self._seeks_successor = True
             engine.spawn(self._yield_to_serving_peer())
         if status.leader != self._leader:
@@ -177,15 +184,25 @@ class Housekeeper:
             engine.watches.end_all(wire.Code.UNAVAILABLE, engine.availability.message(Condition.ISOLATED))
 
     async def _yield_to_serving_peer(self) -> None:
-        """Transfer the leadership of a drained replica.
+        """Transfer the leadership of a drained replica or, if no other member serves, let it serve clients.
 
-        The protocol's own choice is always the same, so two drained replicas would pass the leadership back and forth.
+        It never leaves the choice to the protocol, or two drained replicas would pass the leadership back and forth.
         """
-        engine = self._engine
+        engine, availability = self._engine, self._engine.availability
         successor = await find_serving_peer(engine, self._links.transport)
+        yields = False
+        if engine.running and Condition.DRAINED in availability:
+            was_last_resort = availability.is_last_resort
+            availability.is_last_resort = successor is None and engine.driver.status().accepting
+            if availability.is_last_resort and not was_last_resort:
+                engine.log.warning("serving clients despite the drain: no other member does")
+            elif was_last_resort and not availability.is_last_resort:
+                engine.sessions.close_all(wire.Code.UNAVAILABLE, availability.reason)
+            if yields := successor is not None and engine.is_leader():
+                engine.loop.post(Yield(successor))
+        if not yields:
+            await asyncio.sleep(SUCCESSOR_SEARCH_S)
         self._seeks_successor = False
-        if engine.running and Condition.DRAINED in engine.availability and engine.is_leader():
-            engine.loop.post(Yield(successor))
 
     def _report_progress(self) -> None:
         engine, now = self._engine, time.monotonic()
@@ -205,6 +222,7 @@ class Housekeeper:
                 engine.loop.suspend()
                 engine.sessions.close_all(wire.Code.UNAVAILABLE, problem)
             availability.set(Condition.LOW_DISK, problem)
+            engine.watches.end_all(wire.Code.UNAVAILABLE, problem)
         elif paused:
             engine.log.info("disk space available: resuming", paused_for=availability.message(Condition.LOW_DISK))
             for peer in engine.driver.configuration.replicas:

@@ -1,0 +1,205 @@
+"""The `Relay` of each kind of stream: what it must remember to continue at another member, unseen by its client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from copy import copy
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Final
+
+from google.protobuf.message import Message
+
+from replica.gateways.errors import Interrupted
+from replica.gateways.etcd.services import SerializedMessage
+from replica.wire.etcd import rpc_pb2 as pb
+
+NO_WATCH: Final = -1
+"""The watch id of responses that concern no watch, or all of them."""
+
+FIRST_WATCH: Final = -(1 << 63)
+"""Stands for the watch id 0, which a request cannot choose: there it asks the server for an id."""
+
+_PROGRESS_REQUEST: Final = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
+
+
+class KeepAliveRelay:
+    """Repeats the renewals that have no response. Responses come in the order of the requests."""
+
+    checkpoint: ClassVar[Message | None] = None
+    cancellable: ClassVar[bool] = True
+
+    def __init__(self, requests: AsyncIterator[pb.LeaseKeepAliveRequest]) -> None:
+        self._requests = requests
+        self._unanswered: deque[pb.LeaseKeepAliveRequest] = deque()
+
+    async def begin(self, *, forwarded: bool) -> AsyncIterator[pb.LeaseKeepAliveRequest]:
+        for request in list(self._unanswered):
+            yield request
+        async for request in self._requests:
+            self._unanswered.append(request)
+            yield request
+
+    def translate(self, response: Any) -> Sequence[Any]:
+        self._unanswered.popleft()
+        return (response,)
+
+    def interrupted(self, interruption: Interrupted) -> None: ...
+
+
+@dataclass(slots=True)
+class WatchPositions:
+    """All that a watch stream needs to continue."""
+
+    watches: dict[int, pb.WatchCreateRequest] = field(default_factory=dict)
+    """By id. Each starts at the first revision that its client has not received."""
+    next_id: int = 0
+    unanswered: pb.WatchRequest | None = None
+    owes_progress: bool = False
+
+
+class WatchesInterrupted(Interrupted):
+    """A watch stream has sent all events that it had, and can get no more at this replica."""
+
+    def __init__(self, reason: str, positions: WatchPositions) -> None:
+        super().__init__(reason)
+        self.positions = positions
+
+
+class WatchRelay:
+    """Creates a stream's watches again at the next member, with their ids, and hides that from the client.
+
+    It does nothing until the stream first leaves this replica, which hands over the `WatchPositions`. From then on it
+    reads them from the responses, because an upstream may crash. It passes on one request at a time, so that each
+    response belongs to a known one.
+    """
+
+    checkpoint: ClassVar[Message | None] = _PROGRESS_REQUEST
+    cancellable: ClassVar[bool] = False
+
+    def __init__(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
+        self._requests = requests
+        self._tracking = False
+        self._positions = WatchPositions()
+        self._recreating: deque[int] = deque()
+        self._fragments: list[pb.WatchResponse] = []
+        """Held until the last one, because the next member would send the whole revision again."""
+        self._answered = asyncio.Event()
+
+    def begin(self, *, forwarded: bool) -> AsyncIterator[pb.WatchRequest]:
+        self._tracking |= forwarded
+        self._recreating, self._fragments = deque(self._positions.watches), []
+        return self._replay() if self._tracking else self._requests
+
+    def interrupted(self, interruption: Interrupted) -> None:
+        if not isinstance(interruption, WatchesInterrupted):
+            return
+        if not self._tracking:
+            self._tracking, self._positions = True, interruption.positions
+        for id_, watch in interruption.positions.watches.items():
+            self._advance(0 if id_ == FIRST_WATCH else id_, watch.start_revision - 1)
+
+    async def _replay(self) -> AsyncIterator[pb.WatchRequest]:
+        positions = self._positions
+        for id_, watch in list(positions.watches.items()):
+            yield _to_create_request(id_, watch)
+        if positions.owes_progress:
+            yield _PROGRESS_REQUEST
+        while True:
+            request = await anext(self._requests, None) if positions.unanswered is None else positions.unanswered
+            if request is None:
+                return
+            positions.unanswered = None
+            if request.HasField("progress_request"):
+                positions.owes_progress = True
+                yield request
+            elif (translated := self._with_explicit_id(request)) is not None:
+                positions.unanswered = request
+                self._answered.clear()
+                yield translated
+                await self._answered.wait()
+
+    def _with_explicit_id(self, request: pb.WatchRequest) -> pb.WatchRequest | None:
+        """Return the request to send, or None if it would get no response."""
+        positions = self._positions
+        if request.HasField("create_request"):
+            id_ = request.create_request.watch_id
+            while not id_ and positions.next_id in positions.watches:
+                positions.next_id += 1
+            return _to_create_request(id_ or positions.next_id, request.create_request)
+        if request.HasField("cancel_request") and (id_ := request.cancel_request.watch_id) in positions.watches:
+            return pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=id_ or FIRST_WATCH))
+        return None
+
+    def translate(self, response: Any) -> Sequence[Any]:
+        if not self._tracking:
+            return (response,)
+        if isinstance(response, SerializedMessage):
+            response = pb.WatchResponse.FromString(response.data)
+        if response.watch_id == FIRST_WATCH:
+            response.watch_id = 0
+        if response.created:
+            return self._on_recreated(response) if self._recreating else self._on_created(response)
+        if response.canceled:
+            return self._on_canceled(response)
+        if response.events or response.fragment or self._fragments:
+            return self._on_events(response)
+        return self._on_progress(response)
+
+    def _on_recreated(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
+        response.watch_id, response.created = self._recreating.popleft(), False
+        return self._on_canceled(response) if response.canceled else ()
+
+    def _on_created(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
+        positions = self._positions
+        if positions.unanswered is not None and not response.canceled:
+            watch = positions.watches[response.watch_id] = positions.unanswered.create_request
+            watch.start_revision = watch.start_revision or response.header.revision + 1
+            if not watch.watch_id:
+                positions.next_id += 1
+        positions.unanswered = None
+        self._answered.set()
+        return (response,)
+
+    def _on_canceled(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
+        positions, request = self._positions, self._positions.unanswered
+        positions.watches.pop(response.watch_id, None)
+        self._fragments = [each for each in self._fragments if each.watch_id != response.watch_id]
+        if request == pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=response.watch_id)):
+            positions.unanswered = None
+            self._answered.set()
+        return (response,)
+
+    def _on_events(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
+        self._fragments.append(response)
+        if response.fragment:
+            return ()
+        complete, self._fragments = self._fragments, []
+        for each in complete:
+            if each.events:
+                self._advance(each.watch_id, each.events[-1].kv.mod_revision)
+        return complete
+
+    def _on_progress(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
+        positions = self._positions
+        if response.watch_id != NO_WATCH:
+            self._advance(response.watch_id, response.header.revision)
+            return (response,) if positions.watches[response.watch_id].progress_notify else ()
+        if self._recreating:
+            return ()  # it does not cover the watches that the member has yet to create
+        for id_ in positions.watches:
+            self._advance(id_, response.header.revision)
+        requested, positions.owes_progress = positions.owes_progress, False
+        return (response,) if requested else ()
+
+    def _advance(self, id_: int, received: int) -> None:
+        if (watch := self._positions.watches.get(id_)) is not None:
+            watch.start_revision = max(watch.start_revision, received + 1)
+
+
+def _to_create_request(id_: int, watch: pb.WatchCreateRequest) -> pb.WatchRequest:
+    """Progress notifications keep the position of a quiet watch ahead of compactions."""
+    watch = copy(watch)
+    watch.watch_id, watch.progress_notify = id_ or FIRST_WATCH, True
+    return pb.WatchRequest(create_request=watch)

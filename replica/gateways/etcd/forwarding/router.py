@@ -1,0 +1,175 @@
+"""Runs each call at this replica or at its upstream, and moves it when it is `Interrupted`.
+
+Without an upstream, a replica that is only cut off or catching up serves what it can. One with a fault holds the call
+for `HOLD_S`, and then reports the fault.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from typing import Any, Final
+
+from replica.client.errors import Importing, SynodError, Unavailable
+from replica.consensus.interface import ReplicaId
+from replica.gateways.errors import Interrupted
+from replica.gateways.etcd import errors
+from replica.gateways.etcd.admission import REOPEN_INTERVAL_S, REQUIRE_LEADER, AdmissionController
+from replica.gateways.etcd.services import Caller, Method, StreamLogin
+from replica.gateways.store import Store
+from replica.node.availability import Condition
+from replica.rpc import RpcError, Status
+from replica.transport import Transport
+
+from .client import ForwardingClient
+from .upstreams import Upstreams
+
+HOLD_S: Final = 2.0
+"""Below etcdctl's timeout, so that its user sees the reason."""
+
+RETRY_PAUSE_S: Final = 0.05
+"""The delay of `errors.RETRY_ELSEWHERE`, so that a client without another endpoint does not spin."""
+
+HERE: Final = 0
+
+
+class Router:
+    """Implements `replica.gateways.etcd.services.Admission` for a replica's own clients."""
+
+    def __init__(self, store: Store, admission: AdmissionController, peers: Transport) -> None:
+        self._store = store
+        self._availability = store.engine.availability
+        self._admission = admission
+        self._peers = peers
+        self._upstreams = Upstreams(store, peers)
+        self._client = ForwardingClient(store, peers, self._upstreams)
+        self._clock = asyncio.get_running_loop().time
+        self.admit = admission.admit
+        self.forwarded_calls = 0
+        """The unary calls that are running at other members."""
+        self._availability.on_set = self._on_condition
+
+    def _on_condition(self) -> None:
+        if self._availability.watch_problem and Condition.STOPPING not in self._availability:
+            self._upstreams.start()
+            if self._availability.fault:
+                self._store.interrupt_reads()
+            self._admission.interrupt_streams()
+
+    @property
+    def _has_no_leader(self) -> bool:
+        """Whether this replica has long been without a leader, and is not just too sick to follow a cluster's."""
+        availability, upstreams = self._availability, self._upstreams
+        if Condition.ISOLATED not in availability or availability.in_contact or upstreams.current:
+            return False
+        return not (availability.fault and upstreams.refused)
+
+    def to_rpc_error(self, error: SynodError) -> RpcError:
+        """Convert the error of a unary call."""
+        no_leader = isinstance(error, Unavailable) and not isinstance(error, Importing) and self._has_no_leader
+        return errors.NO_LEADER.error() if no_leader else errors.to_rpc_error(error)
+
+    async def _place(self, method: Method, caller: Caller) -> ReplicaId:
+        """Return the member at which a call runs, or `HERE`. Raises `Unavailable` or `RpcError` if there is none."""
+        availability, upstreams, deadline = self._availability, self._upstreams, self._clock() + HOLD_S
+        if availability.watch_problem:
+            upstreams.start()
+        while self._store.forwarding and not method.local:
+            if upstreams.current:
+                return upstreams.current
+            if not availability.fault and (upstreams.searched or not method.streams):
+                break  # a stream waits for the search, because "no leader" ends it for good
+            if upstreams.searched:
+                if method.diagnostic or (self._has_no_leader and REQUIRE_LEADER in caller.metadata):
+                    break
+                # A login is left to fail, because only then does the Go client of 3.4 try its next endpoint.
+                if self._peers.peers() and errors.is_go_client(caller.metadata) and not (method.streams or method.open):
+                    await asyncio.sleep(RETRY_PAUSE_S)
+                    raise errors.RETRY_ELSEWHERE.error()
+                if upstreams.refused or self._clock() >= deadline:
+                    raise Unavailable(availability.fault)
+            await upstreams.wait_for_check()
+        if self._store.forwarding and self._has_no_leader and REQUIRE_LEADER in caller.metadata:
+            raise errors.NO_LEADER.error()
+        return HERE
+
+    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
+        """Return a call's response. Raises `RpcError`."""
+        began = self._clock()
+        self._store.engine.listeners.enter_call(caller.local)
+        try:
+            while True:
+                peer = await self._place(method, caller)
+                is_last_resort = peer == HERE and bool(self._availability.watch_problem)
+                try:
+                    if peer == HERE:
+                        return await self._admission.run_unary(method, request, caller)
+                    return await self._forward(peer, method, request, caller)
+                except Interrupted:
+                    if is_last_resort:
+                        raise
+        except SynodError as error:
+            if method.open:  # the Go client logs in whenever it reopens a stream
+                raise await self._to_stream_error(error, caller, began) from None
+            if isinstance(error, Unavailable) and self._availability.fault:
+                await asyncio.sleep(began + RETRY_PAUSE_S - self._clock())
+                raise errors.to_rpc_error(error) from None  # the fault says more than "no leader"
+            raise self.to_rpc_error(error) from None
+
+    async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller) -> Any:
+        self.forwarded_calls += 1
+        try:
+            response = await self._client.call(peer, method, request, caller)
+        finally:
+            self.forwarded_calls -= 1
+        if method.localize is None:
+            return response
+        try:
+            return method.localize(request, response.decoded())
+        finally:
+            response.release()
+
+    async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Yield a stream's responses. Raises `RpcError`."""
+        began, login, responded = self._clock(), StreamLogin(), False
+        relay = None if method.relay is None else method.relay(request)
+        try:
+            while True:
+                peer = await self._place(method, caller)
+                is_last_resort = peer == HERE and bool(self._availability.watch_problem)
+                attempt = request if relay is None else relay.begin(forwarded=peer != HERE)
+                try:
+                    async with aclosing(self._open(peer, method, attempt, caller, login)) as responses:
+                        async for response in responses:
+                            responded = True
+                            for message in (response,) if relay is None else relay.translate(response):
+                                yield message
+                except Interrupted as interruption:
+                    if is_last_resort or (relay is None and responded):
+                        raise
+                    if relay is not None:
+                        relay.interrupted(interruption)
+                    login.resumed = responded
+                else:
+                    return
+        except (RpcError, SynodError) as error:
+            raise await self._to_stream_error(error, caller, began) from None
+
+    def _open(
+        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, login: StreamLogin
+    ) -> AsyncGenerator[Any]:
+        if peer == HERE:
+            return self._admission.run_stream(method, request, caller, login)
+        return self._client.stream(peer, method, request, caller, login)
+
+    async def _to_stream_error(self, error: RpcError | SynodError, caller: Caller, began: float) -> RpcError:
+        """Convert an error. Delay one after which the client tries again until `REOPEN_INTERVAL_S` after ``began``.
+
+        The Go client closes a watch for good after "no leader". So only a caller that asked for a leader receives that.
+        """
+        if isinstance(error, SynodError):
+            error = self.to_rpc_error(error) if REQUIRE_LEADER in caller.metadata else errors.to_rpc_error(error)
+        if error.status is Status.UNAVAILABLE and error.details() != errors.NO_LEADER.text:
+            await asyncio.sleep(began + REOPEN_INTERVAL_S - self._clock())
+        return error

@@ -1,0 +1,176 @@
+"""The upstream's end of a forwarded call: authorizes the origin, and serves the call as its client's.
+
+A password or a token is verified here. For the client's certificate and address there is only the origin's word, which
+counts if the origin is a member, or has a replica's certificate. A replica that waits to join without peer TLS has
+neither, so its clients count as having its own address, and no certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import aclosing
+from typing import Any, TypeVar
+
+import grpc
+import msgspec
+from google.protobuf.message import DecodeError, Message
+
+from replica.client.errors import SynodError
+from replica.gateways.errors import Interrupted
+from replica.gateways.etcd import errors
+from replica.gateways.etcd.admission import AdmissionController
+from replica.gateways.etcd.responses import EncodedResponse
+from replica.gateways.etcd.services import CallerInfo, Method, StreamLogin, serialize
+from replica.gateways.store import Store
+from replica.node.availability import Condition
+from replica.node.config.shared import missing_protections
+from replica.rpc import Call, RpcError, Server, Status
+from replica.rpc.handlers import Context
+from replica.transport import introduced
+from replica.transport.security import certified
+
+from .protocol import ANSWERED, CHUNK_BYTES, DECLINED, RESPONSE_HEAD, SERVICE, CallHeader, Origin, Readiness
+
+T = TypeVar("T")
+
+
+class ForwardingServer:
+    """Serves the calls that other replicas forward."""
+
+    def __init__(
+        self,
+        store: Store,
+        methods: Iterable[Method],
+        admission: AdmissionController,
+        authorize_member: Callable[[Call], None],
+    ) -> None:
+        """``authorize_member`` raises `RpcError` unless a call comes from a member with its recorded disk."""
+        self._store = store
+        self._engine = store.engine
+        self._methods = {f"{method.service}/{method.name}": method for method in methods}
+        self._admission = admission
+        self._authorize_member = authorize_member
+        self.unary_calls = 0
+        """How many are running."""
+
+    def add_to(self, server: Server) -> None:
+        """Register the service on the peer listener."""
+        check: Any = self._check
+        forward: Any = self._forward
+        handlers: dict[str, Any] = {
+            "Check": grpc.unary_unary_rpc_method_handler(check),
+            "Forward": grpc.stream_stream_rpc_method_handler(forward),
+        }
+        server.add_registered_method_handlers(SERVICE, handlers)
+
+    def _readiness(self) -> Readiness:
+        availability = self._engine.availability
+        if availability.watch_problem or self._store.forwarding or Condition.STOPPING in availability:
+            return Readiness.UNAVAILABLE
+        return Readiness.SERVING if availability.in_contact else Readiness.ELECTING
+
+    async def _check(self, request: bytes, context: Context) -> bytes:
+        readiness = self._readiness()
+        if readiness is not Readiness.UNAVAILABLE:
+            self._authorize(context.call, _decode(request, Origin))
+        return msgspec.msgpack.encode(readiness)
+
+    def _authorize(self, call: Call, origin: Origin) -> bool:
+        """Raise `RpcError` unless the origin may forward calls. Return True if its word about its clients counts."""
+        engine, (replica, _) = self._engine, introduced(call)
+        security, configuration = engine.config.security, engine.driver.configuration
+        if origin.cluster != engine.config.cluster or not replica or replica in configuration.retired:
+            raise _refusal("the caller is no replica of this cluster")
+        if "security.tokens" in origin.protections and not engine.access.required:
+            raise _refusal("only the caller requires tokens")
+        if replica in engine.known_disks():
+            self._authorize_member(call)
+            return True
+        auth_enabled = engine.access.state is not None and engine.access.state.enabled
+        if missing := missing_protections(security, origin.protections, auth_enabled=auth_enabled):
+            raise _refusal(f"the caller lacks {', '.join(missing)}")
+        if certified(call.auth, replica):
+            return True
+        if security.peer.certificate or security.client.authority:
+            raise _refusal(f"the caller has no certificate of replica {replica}")
+        return False
+
+    def _admit(self, call: Call, header: CallHeader) -> tuple[Method, CallerInfo, StreamLogin]:
+        if self._readiness() is Readiness.UNAVAILABLE or header.method not in self._methods:
+            raise RpcError(Status.UNAVAILABLE, f"replica {self._engine.config.replica} cannot serve the call either")
+        method = self._methods[header.method]
+        if not self._authorize(call, header.origin):
+            return method, CallerInfo(header.metadata, {}, call.peer), StreamLogin(resumed=header.login.resumed)
+        self._store.acknowledged = max(self._store.acknowledged, header.acknowledged)
+        certificate = {"x509_common_name": [header.certificate.encode()]} if header.certificate else {}
+        return method, CallerInfo(header.metadata, certificate, header.peer), header.login
+
+    async def _forward(self, messages: AsyncIterator[bytes], context: Context) -> None:
+        try:
+            method, caller, login = self._admit(context.call, _decode(await anext(messages, b""), CallHeader))
+        except RpcError as error:
+            raise RpcError(error.status, error.details(), (DECLINED,)) from None
+        try:
+            if method.takes_stream:
+                request: Any = (_parse(method, message) async for message in messages)
+            else:
+                request = _parse(method, await anext(messages, b""))
+            if not method.streams:
+                await self._serve_unary(method, request, caller, context)
+                return
+            async with aclosing(self._admission.run_stream(method, request, caller, login)) as responses:
+                async for response in responses:
+                    await self._send(deque([serialize(response)]), context)
+        except Interrupted as error:
+            raise RpcError(Status.UNAVAILABLE, error.reason, (DECLINED,)) from None
+        except (RpcError, SynodError) as error:
+            answer = error if isinstance(error, RpcError) else errors.to_rpc_error(error)
+            raise RpcError(answer.status, answer.details(), (ANSWERED,)) from None
+
+    async def _serve_unary(self, method: Method, request: Message, caller: CallerInfo, context: Context) -> None:
+        self.unary_calls += 1
+        try:
+            response = await self._admission.run_unary(method, request, caller)
+        finally:
+            self.unary_calls -= 1
+        if not isinstance(response, EncodedResponse):
+            await self._send(deque([serialize(response)]), context)
+            return
+        try:
+            async with asyncio.timeout_at(response.deadline):
+                await self._send(response.body.chunks, context)
+        except TimeoutError:
+            raise errors.TIMED_OUT.error() from None
+        finally:
+            response.release()
+
+    async def _send(self, parts: deque[bytes], context: Context) -> None:
+        """Send one response, and free its parts on the way."""
+        buffer = bytearray(RESPONSE_HEAD.pack(sum(map(len, parts)), self._store.acknowledged))
+        while parts:
+            buffer += parts.popleft()
+            while len(buffer) > CHUNK_BYTES:
+                await context.write(bytes(buffer[:CHUNK_BYTES]))
+                del buffer[:CHUNK_BYTES]
+                await asyncio.sleep(0)
+        await context.write(bytes(buffer))
+
+
+def _refusal(reason: str) -> RpcError:
+    return RpcError(Status.PERMISSION_DENIED, f"calls cannot be forwarded: {reason}")
+
+
+def _decode(data: bytes, kind: type[T]) -> T:
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise RpcError(Status.INVALID_ARGUMENT, f"the request does not decode: {error}") from None
+
+
+def _parse(method: Method, data: bytes) -> Message:
+    try:
+        return method.request.FromString(data)
+    except DecodeError as error:
+        raise RpcError(Status.INTERNAL, f"the request does not decode: {error}") from None

@@ -1,0 +1,172 @@
+"""Tracks whether this replica forwards calls, and finds the member to which it does.
+
+Forwarding starts with a condition that keeps the replica from serving. It ends once the condition is over and a read
+barrier has passed, because the replica may first need a whole snapshot. A healthy replica sends no check.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import msgspec
+
+from replica.client.errors import Importing, SynodError
+from replica.consensus.interface import ReplicaId
+from replica.gateways.store import Store
+from replica.node.config.shared import protections_of
+from replica.rpc import Channel, RpcError, Status
+from replica.rpc.bounds import STREAMS_MAX
+from replica.transport import Transport
+
+from .protocol import CHECK, CHUNK_BYTES, RESPONSE_HEAD, Origin, Readiness
+
+CHECK_INTERVAL_S: Final = 0.1
+
+CHECK_TIMEOUT_S: Final = 1.0
+"""On a LAN. It includes the time to connect."""
+
+CALLS_PER_CHANNEL_MAX: Final = STREAMS_MAX // 2
+
+
+class Upstreams:
+    """The members that can serve this replica's clients, and the connections to them."""
+
+    def __init__(self, store: Store, peers: Transport) -> None:
+        self._store = store
+        self._engine = store.engine
+        self._peers = peers
+        self.origin = Origin(store.engine.config.cluster, protections_of(store.engine.config.security))
+        self.current: ReplicaId = 0
+        """The member that gets new calls, or 0. It stays the same while it serves, so that reads do not go back."""
+        self.searched = False
+        """A search has ended since forwarding began or the upstream was lost."""
+        self.refused = False
+        """In the last search, a member that may be healthy would take no calls from here, as one of release 0.9."""
+        self.on_recovered: Callable[[], None] = lambda: None
+        self.on_replaced: Callable[[ReplicaId], None] = lambda _peer: None
+        self._checked = asyncio.Event()
+        self._calls: defaultdict[ReplicaId, Counter[Channel]] = defaultdict(Counter)
+        self._running = False
+
+    def start(self) -> None:
+        """Begin to forward, unless this replica does already."""
+        if not self._store.forwarding:
+            self._store.forwarding, self.searched = True, False
+            self._engine.spawn(self._await_recovery())
+        if not self._running:
+            self._running = True
+            self._engine.spawn(self._run())
+
+    async def wait_for_check(self) -> None:
+        """Wait until `current` was next updated, or forwarding has ended."""
+        await self._checked.wait()
+
+    def lost(self, peer: ReplicaId) -> None:
+        """Send ``peer`` no further call before it has passed a check."""
+        if peer == self.current:
+            self.current, self.searched = 0, False
+
+    @contextmanager
+    def channel(self, peer: ReplicaId) -> Iterator[Channel]:
+        """Lend a channel for one call to a peer that the transport `reaches`."""
+        calls = self._calls[peer]
+        channel = next((each for each, count in calls.items() if count < CALLS_PER_CHANNEL_MAX), None)
+        channel = channel or self._peers.channel(peer, message_bytes_max=RESPONSE_HEAD.size + CHUNK_BYTES)
+        calls[channel] += 1
+        try:
+            yield channel
+        finally:
+            calls[channel] -= 1
+
+    async def _await_recovery(self) -> None:
+        availability = self._engine.availability
+        while availability.watch_problem or not await self._catch_up() or availability.watch_problem:  # noqa: ASYNC110
+            await asyncio.sleep(CHECK_INTERVAL_S)
+        self._store.forwarding = False
+        self._publish(0)
+        self.on_recovered()
+
+    async def _catch_up(self) -> bool:
+        try:
+            if self._engine.state.ordered is not None:
+                with suppress(Importing):  # it is raised after the barrier has passed
+                    await self._store.read_barrier()
+        except SynodError:
+            return False
+        return True
+
+    async def _run(self) -> None:
+        try:
+            while self._store.forwarding or any(self._calls.values()):
+                if self._store.forwarding:
+                    found = await self._search()
+                    self._publish(found if self._store.forwarding else 0)
+                await self._close_unused()
+                await asyncio.sleep(CHECK_INTERVAL_S)
+        finally:
+            self._running = False
+            for channel in [channel for calls in self._calls.values() for channel in calls]:
+                await channel.close()
+
+    def _publish(self, peer: ReplicaId) -> None:
+        if peer and peer != self.current:
+            self._engine.log.info("forwarding etcd calls", peer=peer, problem=self._engine.availability.watch_problem)
+        self.current, self.searched = peer, True
+        self._checked.set()
+        self._checked = asyncio.Event()
+
+    async def _search(self) -> ReplicaId:
+        """Return the current upstream if it still serves, or else the first member to answer that it does, or 0."""
+        previous = self.current
+        if previous:
+            _, answer = await self._check(previous)
+            if answer is Readiness.SERVING:
+                return previous
+            if answer is not Readiness.ELECTING:
+                self.lost(previous)
+        checks = [asyncio.create_task(self._check(peer)) for peer in self._peers.peers()]
+        electing, refused = 0, False
+        try:
+            for check in asyncio.as_completed(checks):
+                peer, answer = await check
+                if answer is Readiness.SERVING:
+                    if previous and previous != peer:
+                        self.on_replaced(previous)
+                    return peer
+                if answer is Readiness.ELECTING and self._engine.availability.fault:
+                    electing = electing or peer  # without a fault, a call can as well wait for a leader here
+                refused |= answer is None
+        finally:
+            self.refused = refused
+            for task in checks:
+                task.cancel()
+            await asyncio.gather(*checks, return_exceptions=True)
+        return electing
+
+    async def _check(self, peer: ReplicaId) -> tuple[ReplicaId, Readiness | None]:
+        """Return the peer and its readiness, which is None if it takes no calls from this replica."""
+        if not self._peers.reaches(peer):
+            return peer, Readiness.UNAVAILABLE
+        timeout_s = CHECK_TIMEOUT_S + self._engine.link_monitor.health[peer].timeout_s(0.0)
+        request = msgspec.msgpack.encode(self.origin)
+        try:
+            with self.channel(peer) as channel:
+                reply = await channel.unary(CHECK, request, metadata=self._peers.introduction(), timeout_s=timeout_s)
+            return peer, msgspec.msgpack.decode(reply, type=Readiness)
+        except RpcError as error:
+            refused = error.status in {Status.UNIMPLEMENTED, Status.PERMISSION_DENIED}
+            return peer, None if refused else Readiness.UNAVAILABLE
+        except (OSError, ValueError, msgspec.DecodeError):
+            return peer, Readiness.UNAVAILABLE
+
+    async def _close_unused(self) -> None:
+        """Close the idle channels, except the upstream's. A peer's next channel then has its current address."""
+        for peer, calls in list(self._calls.items()):
+            for channel in list(calls):
+                if peer != self.current and not calls[channel]:
+                    del calls[channel]
+                    await channel.close()
