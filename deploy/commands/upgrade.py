@@ -47,7 +47,10 @@ def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None
     if level is not None and level != reply.level:
         raise click.ClickException(f"the level cannot be held at {level}; the hold at {reply.level} is in force")
     if reply.level >= SUPPORTED_LEVEL:
-        click.echo("earlier releases are already locked out: this hold is for the next upgrade")
+        click.echo(
+            f"level {reply.level} is this release's highest, so the hold is for the next upgrade; only the releases "
+            f"that do not support level {reply.level} are locked out"
+        )
     elif reply.unreachable:
         raise click.ClickException(
             f"no answer from {_name(reply.unreachable)}, where the previous release may be locked out: the hold is in "

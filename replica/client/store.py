@@ -942,6 +942,12 @@ def is_replaceable(store: AsyncStore) -> bool:
     return bool(store.cluster) and not store.options.cluster
 
 
+def unusable_endpoints(store: AsyncStore) -> frozenset[str]:
+    """Return the endpoints of another cluster, unless the store's next operation lets its owner move to that one."""
+    view = store._view
+    return frozenset() if view.is_replaced and is_replaceable(store) else frozenset(view.foreign)
+
+
 def count_failovers(store: AsyncStore) -> tuple[int, int]:
     """Return how often a store has left a replica that had served it, and how often it has probed for a new leader."""
     return store._view.failovers, store._view.leader_probes

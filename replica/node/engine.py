@@ -416,18 +416,29 @@ class Engine:
         return (0, "") if member is None else (member.replica, self.address_of(member)[1])
 
     async def await_successor(self, silent: wire.SilentReplica, *, gateway: bool = False) -> wire.StatusReply:
-        """Wait briefly until a replica other than ``silent`` leads, and return the part of the status about that."""
-        await self.leader_changes.wait_for_successor(silent)
+        """Wait briefly until another replica leads or the suspect is gone, and return that part of the status."""
+        suspect = self._find_suspect(silent)
+        is_gone = await self.leader_changes.wait_for_failover(silent, suspect)
         reply = wire.StatusReply(cluster=self.config.cluster, replica=self.config.replica)
-        if self.running and not (
-            self.availability.fault if gateway else self.availability.reason
-        ):  # the client will connect here
+        problem = self.availability.fault if gateway else self.availability.reason
+        if self.running and not problem:  # the client will connect here
+            reply.gone = suspect if is_gone else 0
             reply.leader, reply.leader_address = self.leader()
             reply.epoch, reply.ballot = self.driver.epoch, self.driver.status().ballot
             reply.revision = self.state.machine.revision
             for member in self.driver.configuration.members:
                 reply.members.add(replica=member.replica, client_address=self.address_of(member)[1])
         return reply
+
+    def _find_suspect(self, silent: wire.SilentReplica) -> int:
+        """Return the other member about which a client asks, or 0."""
+        if not (silent.HasField("suspect") and self.running and self._total_order):
+            return 0
+        for member in self.driver.configuration.members:
+            named = member.replica == silent.suspect if silent.suspect else self.address_of(member)[1] == silent.address
+            if named and member.replica != self.config.replica:
+                return member.replica
+        return 0
 
     def address_of(self, member: Member) -> tuple[str, str]:
         """Return a member's peer and main client address. The configuration overrides the stored ones."""

@@ -35,6 +35,7 @@ from .cluster.join import Joiner
 from .cluster.lease_ttls import LeaseTtls, TtlRequest
 from .cluster.links import PeerLinks
 from .cluster.peer_requests import PeerRequests
+from .cluster.silent_members import SilentMembers
 from .cluster.snapshot_fetcher import SnapshotFetcher
 from .cluster.snapshot_server import SnapshotServer
 from .cluster.upgrade import Upgrader, UpgradeState
@@ -150,6 +151,7 @@ class Replica:
         participant = SwitchParticipant(engine, snapshots)
         lease_ttls = LeaseTtls(engine, links)
         engine.sessions.reads.fetch_lease_ttls = lease_ttls.fetch
+        engine.leader_changes.wait_until_gone = SilentMembers(engine, links).wait_until_gone
         self._watchdog = DiskWatchdog(engine, disk, links)
         self.upgrader = Upgrader(engine, disk, links)
         requests = PeerRequests()

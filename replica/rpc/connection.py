@@ -188,6 +188,11 @@ class Connection(Sender):
         self._received -= size
 
     @property
+    def received_bytes(self) -> int:
+        """The size of the DATA frames that have begun to arrive."""
+        return self._granted + self._received
+
+    @property
     def _data_bytes(self) -> int:
         """DATA bytes so far, in both directions."""
         return self._granted + self._received + self._send_credit - self.window

@@ -203,6 +203,11 @@ class Inbound:
         """The start token that those numbers belong to."""
         self._unblocked = asyncio.Event()
 
+    def received_bytes(self, peer: ReplicaId) -> int:
+        """Return the size of the frames of a peer's current stream."""
+        stream = self._streams.get(peer)
+        return 0 if stream is None else stream.call.link.connection.received_bytes
+
     def arrived(self) -> frozenset[ReplicaId]:
         """Return the peers that have an open stream to this replica."""
         return frozenset(self._streams)

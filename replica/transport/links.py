@@ -277,6 +277,11 @@ class PeerLink:
             self._pump.push(0, (0, b"", now_us))
         return now_us
 
+    @property
+    def received_bytes(self) -> int:
+        """The size of the peer's replies on the current stream."""
+        return 0 if self._call is None else self._call.link.connection.received_bytes
+
     def reconnect_now(self) -> None:
         """Skip the rest of the backoff, because the peer is known to be up."""
         self._reconnect.set()

@@ -231,8 +231,16 @@ class Transport:
     def announce_epoch(self) -> None:
         """Send every peer a frame of the current epoch, so that it repeats what it sent too early."""
         self.push()  # a probe would otherwise join the previous epoch's messages
+        self.probe_links()
+
+    def probe_links(self) -> None:
+        """Send every peer a probe, which its process returns at once."""
         for link in self._links.values():
             link.probe()
+
+    def received_bytes(self) -> dict[ReplicaId, int]:
+        """Return how much has come from each peer on its current streams."""
+        return {peer: link.received_bytes + self._inbound.received_bytes(peer) for peer, link in self._links.items()}
 
     async def asked(self, timeout_s: float) -> None:
         """Wait until every peer has answered a handshake or proved unreachable, for at most ``timeout_s``."""
@@ -472,5 +480,4 @@ class Transport:
     async def _probe(self) -> None:
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
-            for link in self._links.values():
-                link.probe()
+            self.probe_links()

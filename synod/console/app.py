@@ -138,7 +138,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     provider = _identity_provider(settings)
     callers = CallerPool(settings, connect, artifacts)
     visitors = Visitors(settings, callers)
-    checks = readiness.Readiness(settings, artifacts, callers.anonymous)
+    checks = readiness.Readiness(settings, artifacts, callers)
     trees = RunTrees(artifacts)
     mlflow = MlflowApi(callers, trees, visitors=visitors if ui else None)
 

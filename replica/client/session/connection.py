@@ -451,6 +451,8 @@ class Connection:
                 self._measuring.cancel()
             if self.engine.answers != answers and not (reconnect.stay or reconnect.nearer or self._closing):
                 self._view.failovers += 1
+            if reconnect.superseded:
+                self.engine.avoid(endpoint)
             self.engine.detached(reconnect.describe(endpoint))
             if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
                 self.engine.fail_all(error, MaybeCommitted(reconnect.reason))
@@ -585,6 +587,7 @@ class Connection:
             self._view.read_modes = tuple(frame.read_modes or frame.welcome.read_modes) or self._view.read_modes
         if welcome and engine.attached:
             self._view.cluster = self._view.cluster or engine.cluster
+            self._view.foreign.discard(self._endpoint)
             self._view.disks.update(frame.welcome.disks)
             self._idle_backoff.reset()
             if not self._pinned:  # `ReadRouter` gives up on that one

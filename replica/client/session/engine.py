@@ -385,6 +385,10 @@ class SessionEngine(Generic[T]):
         self._nearer_address, self._leaving = address, True
         return True
 
+    def avoid(self, address: str) -> None:
+        """Do not return to a replica that is gone merely because it is near."""
+        self._tried_nearby.add(address)
+
     def _prefer_nearby(self, welcome: ServerFrame.Welcome) -> None:
         """Prefer a replica in the client's zone or region. Each is tried once."""
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)

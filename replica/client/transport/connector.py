@@ -7,7 +7,7 @@ import logging
 import random
 from collections.abc import Sequence
 
-from replica.client.errors import NotCommitted
+from replica.client.errors import NotCommitted, WrongCluster
 from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
 from replica.client.transport.interface import ClientStream, Port
 from replica.client.transport.reconnect import Reconnect, reconnect_after
@@ -79,7 +79,11 @@ class Connector:
         if reconnect.mismatch is None:
             return None
         self.mismatches.add(endpoint, reconnect.mismatch, reconnect.reason)
-        return self.mismatches.fatal_error(self._candidates())
+        error = self.mismatches.fatal_error(self._candidates())
+        if reconnect.mismatch is WrongCluster:
+            self._view.foreign.add(endpoint)
+            self._view.is_replaced = isinstance(error, WrongCluster)
+        return error
 
     def _candidates(self) -> Sequence[str]:
         """Return the endpoints that could serve the client: not advertised addresses that have only ever failed."""

@@ -45,6 +45,10 @@ class ClusterView:
         """
         self.disks: dict[int, int] = {}
         """Digests of that cluster's disks, by which a later cluster of the same name refuses the client."""
+        self.foreign: set[str] = set()
+        """The endpoints at which another cluster has answered since this one last did."""
+        self.is_replaced = False
+        """True if those were a majority when one last answered, so that operations fail with `WrongCluster`."""
         self.revision = 0
         """The highest revision in any response to the client."""
         self.direct = False

@@ -1,8 +1,11 @@
-"""Early failover: while a replica is silent, asks the others whether it has been replaced as the leader.
+"""Early failover: while a replica is silent, asks the others whether it is gone, or was replaced as the leader.
 
 Silence alone does not tell a lost machine from a slow commit, and leaving a healthy leader makes it order the writes in
 flight a second time. So the client stays until ``stall_s`` has passed, unless another replica names a newer leader. It
 then connects to the replica that answered, whose address is known to work, and follows its redirect as usual.
+
+A replica that does not lead, as all under Mencius, causes no election. It is left once another replica has found it
+silent too (`replica.node.cluster.silent_members`).
 
 A replica holds the query until it knows another leader, so an election costs one request for each client and replica.
 Replicas of earlier releases, and ports without ``await_successor``, answer at once and are polled.
@@ -89,7 +92,7 @@ class LeaderProbe:
         self._cluster = ""
         self._welcome = ServerFrame.Welcome()
         """The last welcome, which may be an earlier stream's."""
-        self._attached = False
+        self._attached = self._chosen = False
         self._threshold_s = SILENCE_FIRST_S
         self._raised_until = 0.0
         self._asking: list[asyncio.Task[None]] = []
@@ -97,15 +100,16 @@ class LeaderProbe:
         """Also those that are cancelled and still closing their connections."""
 
     def opened(self, endpoint: str, cluster: str, *, chosen: bool) -> None:
-        """Watch a new stream. The handshake at a replica that was ``chosen`` for being near gets its full time."""
-        self._endpoint, self._cluster, self._attached = "" if chosen else endpoint, cluster, False
+        """Watch a new stream. The handshake at a replica that was ``chosen`` for being near ends only if it is gone."""
+        self._endpoint, self._cluster, self._attached, self._chosen = endpoint, cluster, False, chosen
 
     def welcomed(self, endpoint: str, welcome: ServerFrame.Welcome) -> None:
         """Record the end of the handshake."""
         self._cancel()
         has_leader = welcome.leader or welcome.routing in {"", "leader"}
-        self._endpoint, self._cluster = endpoint if has_leader else "", welcome.cluster
-        self._welcome, self._attached = welcome, True
+        has_total_order = welcome.local_reads
+        self._endpoint, self._cluster = endpoint if has_leader or has_total_order else "", welcome.cluster
+        self._welcome, self._attached, self._chosen = welcome, True, False
 
     def detached(self) -> None:
         """Handle the end of the stream."""
@@ -160,14 +164,14 @@ class LeaderProbe:
             async with asyncio.timeout(self._stall_s):
                 while self._silence_s():
                     try:
-                        awaited = SilentReplica(replica=leader, address=silent.address)
+                        awaited = SilentReplica(replica=leader, address=silent.address, suspect=silent.replica)
                         status = await (self._port.status(endpoint) if holding is None else holding(endpoint, awaited))
                     except Exception as error:  # noqa: BLE001 - ports are plug-ins, and ``stall_s`` still applies
                         logger.debug("%s did not name a leader: %s", endpoint, error)
                         interval_s *= 2
                     else:
-                        if self._names_successor(endpoint, status, silent) and self._silence_s():
-                            reason = f"no answer for {self._silence_s():.1f} s, and replica {status.leader} leads now"
+                        if (evidence := self._find_evidence(endpoint, status, silent)) and self._silence_s():
+                            reason = f"no answer for {self._silence_s():.1f} s, and {evidence}"
                             self._leave(Reconnect(reason, endpoint, superseded=True))
                             return
                         if status.leader and not is_stale(status, self._welcome, self._view.revision):
@@ -175,10 +179,20 @@ class LeaderProbe:
                     await asyncio.sleep(interval_s)
                     interval_s *= POLL_GROWTH
 
+    def _find_evidence(self, endpoint: str, status: StatusReply, silent: SilentReplica) -> str:
+        """Return why a status shows that the silent replica should be left; empty if it does not."""
+        if self._cluster and status.cluster != self._cluster:
+            return ""
+        if status.gone and status.epoch >= self._welcome.epoch:
+            return f"none to replica {status.replica} either"
+        # A follower that serves its clients itself names no leader, so any leader would look like a new one.
+        serves_itself = self._attached and not self._welcome.leader and self._welcome.routing not in {"", "leader"}
+        if not (self._chosen or serves_itself) and self._names_successor(endpoint, status, silent):
+            return f"replica {status.leader} leads now"
+        return ""
+
     def _names_successor(self, endpoint: str, status: StatusReply, silent: SilentReplica) -> bool:
-        if not status.leader or (self._cluster and status.cluster != self._cluster):
-            return False
-        if is_stale(status, self._welcome, self._view.revision):
+        if not status.leader or is_stale(status, self._welcome, self._view.revision):
             return False
         if silent.replica:
             return status.leader != silent.replica and is_new_term(status, self._welcome)

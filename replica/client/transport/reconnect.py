@@ -25,7 +25,7 @@ class Reconnect(msgspec.Struct, frozen=True):
     nearer: bool = False
     """``hint`` is a nearer replica, not the leader."""
     superseded: bool = False
-    """The replica is silent, and the one at ``hint`` knows a newer leader."""
+    """The replica is silent, and the one at ``hint`` knows a newer leader or has found it gone."""
     silent: bool = False
     """The replica did not respond within ``stall_s``."""
     broken: bool = False

@@ -1,6 +1,7 @@
 """Whether the console can serve: the answer of ``/ready``.
 
-The console has no credential of its own, so it calls the replicas' health service, which needs none.
+The console has no credential of its own, so it calls the replicas' health service, which needs none. A replica does
+not count if it refuses the console's connections as those of another cluster, as after ``synod recover``.
 """
 
 from __future__ import annotations
@@ -14,13 +15,18 @@ from starlette.responses import PlainTextResponse, Response
 
 from replica.client.errors import SynodError
 from replica.client.port import scheme_of
+from replica.client.store import unusable_endpoints
 from replica.client.transport.grpc import GrpcPort
 from replica.client.transport.interface import PortOptions
 from synod.console.artifacts.root import ArtifactRoot
-from synod.console.auth.rights import Caller
 from synod.console.settings import Settings
+from synod.console.stores.callers import CallerPool
 
 CHECK_TIMEOUT_S: Final = 2.0
+
+OTHER_CLUSTER: Final = (
+    "only replicas of another cluster are serving: restart the console with the new members' addresses"
+)
 
 _LOG: Final = logging.getLogger("replica.console.monitoring.readiness")
 
@@ -28,13 +34,13 @@ _LOG: Final = logging.getLogger("replica.console.monitoring.readiness")
 class Readiness:
     """The checks of one console. Concurrent probes share one run of each."""
 
-    def __init__(self, settings: Settings, root: ArtifactRoot, anonymous: Caller) -> None:
+    def __init__(self, settings: Settings, root: ArtifactRoot, callers: CallerPool) -> None:
         self.draining = False
         self.passing = {"store": False, "artifacts": False}
         """The last result of each check."""
         self._settings = settings
         self._root = root
-        self._anonymous = anonymous
+        self._callers = callers
         self._port: GrpcPort | None = None
         self._has_reached_root = False
         self._problems: dict[str, str] = {}
@@ -46,7 +52,7 @@ class Readiness:
         if self.draining:
             return "the console is stopping"
         if not self.passing["store"]:
-            return "no replica is serving"
+            return OTHER_CLUSTER if self._problems.get("store") == OTHER_CLUSTER else "no replica is serving"
         # A wrong root stops a rollout. A later outage hits all consoles alike, and runs can still be logged.
         return "" if self._has_reached_root else "the artifact root is unreachable"
 
@@ -74,7 +80,7 @@ class Readiness:
         settings = self._settings
         try:
             if scheme_of(settings.endpoints) not in {"", "synod"}:  # an embedded or local store
-                await self._anonymous.metadata.store.auth.whoami()
+                await self._callers.anonymous.metadata.store.auth.whoami()
                 return ""
             port = self._port = self._port or GrpcPort(
                 settings.endpoints,
@@ -84,14 +90,18 @@ class Readiness:
                     tls_key=settings.tls_key,
                 ),
             )
-            checks = [asyncio.create_task(port.check_health(each, CHECK_TIMEOUT_S * 0.9)) for each in port.endpoints]
+            unusable = {each for caller in self._callers for each in unusable_endpoints(caller.metadata.store)}
+            checks = [
+                asyncio.create_task(_check_replica(port, each, usable=each not in unusable)) for each in port.endpoints
+            ]
         except SynodError as error:
             return error.reason
         try:
             for check in asyncio.as_completed(checks):
                 if not await check:
                     return ""
-            return "; ".join(check.result() for check in checks)
+            problems = [check.result() for check in checks]
+            return OTHER_CLUSTER if OTHER_CLUSTER in problems else "; ".join(problems)
         finally:
             for task in checks:
                 task.cancel()
@@ -104,6 +114,10 @@ class Readiness:
             return str(error) or type(error).__name__
         self._has_reached_root = True
         return ""
+
+
+async def _check_replica(port: GrpcPort, endpoint: str, *, usable: bool) -> str:
+    return await port.check_health(endpoint, CHECK_TIMEOUT_S * 0.9) or ("" if usable else OTHER_CLUSTER)
 
 
 async def probe(request: Request) -> Response:

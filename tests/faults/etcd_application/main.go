@@ -21,15 +21,17 @@ import (
 )
 
 const (
-	clientCount  = 6
+	warmUpReads  = 6
 	putsPerCheck = 12
-	putInterval  = 10 * time.Millisecond
+	pollInterval = 10 * time.Millisecond
 	timeout      = 2 * time.Minute
 )
 
 type failure struct {
 	Client int    `json:"client"`
 	Error  string `json:"error"`
+	// When the call began, in seconds since 1970.
+	Began float64 `json:"began"`
 }
 
 type worker struct {
@@ -40,10 +42,16 @@ type worker struct {
 }
 
 var (
-	ctx        = context.Background()
-	ttlSeconds = flag.Int("ttl", 15, "the leases' time to live, in seconds")
-	failures   = []failure{}
-	failuresMu sync.Mutex
+	ctx         = context.Background()
+	ttlSeconds  = flag.Int("ttl", 15, "the leases' time to live, in seconds")
+	clientCount = flag.Int("clients", 6, "the number of clients")
+	writerCount = flag.Int("writers", 6, "how many of them put")
+	putInterval = flag.Duration("interval", 10*time.Millisecond, "the pause between two puts of a client")
+	needsLeader = flag.Bool("require-leader", false, "every second client asks for a leader in all that it does")
+	ownUsers    = flag.Bool("own-users", false, "append each client's number to the user's name")
+	readsBack   = flag.Bool("read-back", false, "read each put back, with a get or a transaction")
+	failures    = []failure{}
+	failuresMu  sync.Mutex
 )
 
 func must[T any](value T, err error) T {
@@ -57,15 +65,23 @@ func check(err error) {
 	}
 }
 
+func contextOf(number int) context.Context {
+	if *needsLeader && number%2 == 0 {
+		return clientv3.WithRequireLeader(ctx)
+	}
+	return ctx
+}
+
 func start(number int, config clientv3.Config) *worker {
+	ctx := contextOf(number)
 	w := &worker{client: must(clientv3.New(config))}
 	// The client is connected to all servers by the end of these reads, so its streams spread over them.
-	for i := 0; i < clientCount+number; i++ {
+	for i := 0; i < warmUpReads+number%warmUpReads; i++ {
 		must(w.client.Get(ctx, "app/quiet"))
 	}
 	go consume(w.client.Watch(ctx, "app/busy/", clientv3.WithPrefix()), &w.busy)
 	go consume(w.client.Watch(ctx, "app/quiet"), &w.quiet)
-	session := must(concurrency.NewSession(w.client, concurrency.WithTTL(*ttlSeconds)))
+	session := must(concurrency.NewSession(w.client, concurrency.WithTTL(*ttlSeconds), concurrency.WithContext(ctx)))
 	go func() {
 		<-session.Done()
 		log.Panic("a lease was lost")
@@ -91,12 +107,38 @@ func consume(responses clientv3.WatchChan, reached *atomic.Int64) {
 	log.Panic("a watch ended")
 }
 
+// The transaction's read is served from the history after its write, as that of Kubernetes's updates is.
+func (w *worker) readBack(ctx context.Context, key string, revision int64) error {
+	op := clientv3.OpGet(key)
+	if revision%2 == 0 {
+		op = clientv3.OpTxn(nil, []clientv3.Op{op, clientv3.OpPut("app/unwatched", "")}, nil)
+	}
+	response, err := w.client.Do(ctx, op)
+	if err != nil {
+		return err
+	}
+	got := response.Get()
+	if op.IsTxn() {
+		got = (*clientv3.GetResponse)(response.Txn().Responses[0].GetResponseRange())
+	}
+	if got.Kvs[0].ModRevision < revision {
+		log.Panicf("a stale read after revision %d: %v", revision, got)
+	}
+	return nil
+}
+
 func (w *worker) write(number int) {
-	for ; ; time.Sleep(putInterval) {
-		response, err := w.client.Put(ctx, fmt.Sprintf("app/busy/%d", number), "value")
+	ctx, key := contextOf(number), fmt.Sprintf("app/busy/%d", number)
+	for ; ; time.Sleep(*putInterval) {
+		began := time.Now()
+		response, err := w.client.Put(ctx, key, "value")
+		if err == nil && *readsBack {
+			began = time.Now()
+			err = w.readBack(ctx, key, response.Header.Revision)
+		}
 		if err != nil {
 			failuresMu.Lock()
-			failures = append(failures, failure{number, err.Error()})
+			failures = append(failures, failure{number, err.Error(), float64(began.UnixMicro()) / 1e6})
 			failuresMu.Unlock()
 			continue
 		}
@@ -107,16 +149,16 @@ func (w *worker) write(number int) {
 
 func await(counter *atomic.Int64, least int64) {
 	for counter.Load() < least {
-		time.Sleep(putInterval)
+		time.Sleep(pollInterval)
 	}
 }
 
 func verify(workers []*worker) {
-	var before [clientCount]int64
+	before := make([]int64, len(workers))
 	for i, w := range workers {
 		before[i] = w.puts.Load()
 	}
-	for i, w := range workers {
+	for i, w := range workers[:*writerCount] {
 		await(&w.puts, before[i]+putsPerCheck)
 	}
 	marker := must(workers[0].client.Put(ctx, "app/quiet", "value")).Header.Revision
@@ -155,10 +197,14 @@ func main() {
 			}
 		}
 		if workers == nil {
-			for i := 0; i < clientCount; i++ {
-				workers = append(workers, start(i, config))
+			for i := 0; i < *clientCount; i++ {
+				own := config
+				if *ownUsers {
+					own.Username += fmt.Sprint(i)
+				}
+				workers = append(workers, start(i, own))
 			}
-			for i, w := range workers {
+			for i, w := range workers[:*writerCount] {
 				go w.write(i)
 			}
 		}

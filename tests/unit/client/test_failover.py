@@ -231,7 +231,7 @@ async def test_a_write_that_cannot_be_resent_is_not_given_up_for_a_newer_leader(
 
 
 @in_virtual_time
-async def test_no_replica_is_asked_under_a_protocol_without_a_leader():
+async def test_without_a_leader_a_replica_that_no_other_finds_gone_is_kept_for_stall_s():
     cluster = Cluster()
     cluster.state.routing = "nearest"
     async with cluster.connect(region="here") as store:
@@ -240,7 +240,7 @@ async def test_no_replica_is_asked_under_a_protocol_without_a_leader():
         cluster.paused.add(1)
         await store.put("key", "value")
         assert STALL_S <= now() - began < STALL_S + 0.1
-        assert not cluster.queries
+        assert sorted(cluster.queries) == ["replica-2", "replica-3"]
 
 
 @both_releases

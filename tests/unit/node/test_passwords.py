@@ -3,6 +3,7 @@
 import asyncio
 import random
 import threading
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
@@ -11,7 +12,7 @@ from replica.access.passwords import hash_password, parse_password_token, passwo
 from replica.client import Unauthenticated
 from replica.kv import operations as kv
 from replica.node.clients import password_checks
-from replica.node.clients.access import TooManyAttempts
+from replica.node.clients.access import LoginShed, TooManyAttempts
 from replica.node.clients.audit import DENIALS_PER_S_MAX, AuditLog
 from replica.node.clients.password_checks import FAILURE_INTERVAL_S, FAILURES_MAX, QUEUED_PER_HOST_MAX, PasswordChecker
 from synod.console.auth import password_attempts
@@ -71,7 +72,38 @@ async def test_one_host_cannot_fill_the_queue(hashes):
     checker = PasswordChecker()
     flood = [checker.verify(str(number), "wrong", "", "host") for number in range(200)]
     *_, shed, served = await asyncio.gather(*flood, checker.verify("ada", "a", "a", "other"), return_exceptions=True)
-    assert (type(shed), served, len(hashes)) == (TooManyAttempts, True, QUEUED_PER_HOST_MAX + 1)
+    assert (type(shed), served, len(hashes)) == (LoginShed, True, QUEUED_PER_HOST_MAX + 1)
+
+
+async def test_a_shed_login_may_be_repeated_without_locking_its_user_out(hashes, monkeypatch):
+    checker = PasswordChecker(lambda: 0.0)
+    with monkeypatch.context() as full:
+        full.setattr("replica.node.clients.password_checks.QUEUED_MAX", 0)
+        for _ in range(10 * FAILURES_MAX):
+            with pytest.raises(LoginShed):
+                await checker.verify("ada", "right", "right", "host")
+    assert await checker.verify("ada", "right", "right", "host")
+    for number in range(FAILURES_MAX):  # its one charge was refunded, and no more
+        assert not await checker.verify("ada", str(number), "right", "host")
+    with pytest.raises(TooManyAttempts):
+        await checker.verify("ada", "one more", "right", "host")
+
+
+async def test_a_full_queue_lets_no_more_guesses_reach_the_cache_or_the_hash(hashes, monkeypatch):
+    now, tested = 0.0, set()
+    checker = PasswordChecker(lambda: now)
+    assert await checker.verify("ada", "right", "right", "host")
+    for interval in range(6):
+        monkeypatch.setattr("replica.node.clients.password_checks.QUEUED_MAX", 0 if interval < 3 else 64)
+        for guess in map(str, range(100)):
+            with suppress(TooManyAttempts):
+                with suppress(LoginShed):  # which says that the guess is not the cached password
+                    await checker.verify("ada", guess, "right", "host")
+                tested.add(guess)
+        assert len(tested) == FAILURES_MAX + interval
+        with pytest.raises(TooManyAttempts):
+            await checker.verify("ada", "right", "right", "host")
+        now += FAILURE_INTERVAL_S
 
 
 def test_a_flood_of_denials_is_counted_but_not_logged_in_full():
