@@ -92,5 +92,10 @@ class DirectPut:
         if self._timer_armed:
             self._loop.call_later(left, self._check_deadline)
         elif waiter is not None:
-            self._waiter = None
-            waiter.set_exception(MaybeCommitted("timed out waiting for the write to be decided"))
+            self.abandon("timed out waiting for the write to be decided")
+
+    def abandon(self, reason: str) -> None:
+        """Fail the pending put, if any, with an unknown outcome."""
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            waiter.set_exception(MaybeCommitted(reason))

@@ -223,9 +223,10 @@ class Store:
         finally:
             del self._reads[current]
 
-    def interrupt_reads(self) -> None:
-        """Fail `authorize_read` and `get_for` with `Interrupted`, since a fault keeps their barrier from passing."""
+    def interrupt(self) -> None:
+        """End the waits that a fault has made futile. `authorize_read` and `get_for` fail with `Interrupted`."""
         problem = self.engine.availability.fault
+        self._direct_put.abandon(problem)
         self._barrier.fail_gets(Interrupted(problem))
         for current in self._reads:
             if not current.done():

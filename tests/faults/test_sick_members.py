@@ -97,7 +97,7 @@ async def failed(scene):
 
 @asynccontextmanager
 async def damaged(scene):
-    scene.node.engine.fail(CorruptState("a wrong checksum"))
+    scene.node.engine.fail(CorruptState("keys", b"key", "a wrong checksum"))
     yield
     await scene.cluster.stop(scene.node.config.replica)
     await scene.start(scene.node.config.replica)
@@ -131,12 +131,11 @@ async def stalled_disk(scene):
     healed = threading.Event()
 
     def sync(descriptor, real=os.fdatasync):
-        if threading.current_thread() is not threading.main_thread():
-            if scene.owns(os.readlink(f"/proc/self/fd/{descriptor}")):
-                healed.wait()
+        if scene.owns(os.readlink(f"/proc/self/fd/{descriptor}")):
+            healed.wait()
         real(descriptor)
 
-    scene.monkeypatch.setattr(os, "fdatasync", sync)
+    scene.monkeypatch.setattr("replica.storage.log.wal.flush_data", sync)
     try:
         yield
     finally:
@@ -183,6 +182,7 @@ def test_every_condition_has_a_row_or_a_reason():
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.replica_failure("the disk has failed")
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS and authentication"])
 @pytest.mark.parametrize("role", ["follower", "leader"])
 @pytest.mark.parametrize("condition", ROWS, ids=lambda condition: condition.name)

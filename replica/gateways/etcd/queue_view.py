@@ -10,7 +10,8 @@ from typing import Final
 import msgspec
 from sortedcontainers import SortedList
 
-from replica.client.errors import Compacted, Unavailable
+from replica.client.errors import Compacted
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, Range, WatchBatch, prefix_end
 from replica.node.clients.stream import ClientStream
@@ -112,4 +113,4 @@ def _resume_revision(ended: wire.WatchEnded) -> int:
         )
     if ended.code == wire.Code.INVALID:
         raise RpcError(Status.INVALID_ARGUMENT, f"synod: {ended.message}")
-    raise Unavailable(ended.message)
+    raise Interrupted(ended.message)

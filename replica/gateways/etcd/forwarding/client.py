@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import contextmanager
-from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -65,13 +64,13 @@ class ForwardingClient:
                 reservation.release()
                 raise
         deadline = asyncio.get_running_loop().time() + self._store.engine.config.limits.read_timeout_s
-        return EncodedResponse(_response_type(method.request, method.service, method.name), body, reservation, deadline)
+        return EncodedResponse(_response_type(method), body, reservation, deadline)
 
     async def stream(
         self, peer: ReplicaId, method: Method, request: Any, caller: Caller, login: StreamLogin
     ) -> AsyncGenerator[SerializedMessage]:
         """Make a streaming call."""
-        kind = _response_type(method.request, method.service, method.name)
+        kind = _response_type(method)
         with self._open(peer, method, caller, login) as upstream:
             sender = asyncio.create_task(upstream.send_all(request if method.takes_stream else _only(request)))
             if method.relay is not None:
@@ -202,9 +201,7 @@ async def _only(request: Message) -> AsyncIterator[Message]:
     yield request
 
 
-@cache
-def _response_type(request: Any, service: str, name: str) -> type[Message]:
-    kind: type[Message] = GetMessageClass(
-        request.DESCRIPTOR.file.pool.FindMethodByName(f"{service}.{name}").output_type
-    )
+def _response_type(method: Method) -> type[Message]:
+    descriptor = method.request.DESCRIPTOR.file.pool.FindMethodByName(f"{method.service}.{method.name}")
+    kind: type[Message] = GetMessageClass(descriptor.output_type)
     return kind

@@ -54,7 +54,7 @@ class Router:
         if self._availability.watch_problem and Condition.STOPPING not in self._availability:
             self._upstreams.start()
             if self._availability.fault:
-                self._store.interrupt_reads()
+                self._store.interrupt()
             self._admission.interrupt_streams()
 
     @property

@@ -103,8 +103,7 @@ class Upstreams:
         try:
             while self._store.forwarding or any(self._calls.values()):
                 if self._store.forwarding:
-                    found = await self._search()
-                    self._publish(found if self._store.forwarding else 0)
+                    self._publish(await self._search())
                 await self._close_unused()
                 await asyncio.sleep(CHECK_INTERVAL_S)
         finally:
@@ -113,6 +112,8 @@ class Upstreams:
                 await channel.close()
 
     def _publish(self, peer: ReplicaId) -> None:
+        if not self._store.forwarding:
+            peer = 0  # it has ended during the search
         if peer and peer != self.current:
             self._engine.log.info("forwarding etcd calls", peer=peer, problem=self._engine.availability.watch_problem)
         self.current, self.searched = peer, True
