@@ -360,7 +360,10 @@ class Engine:
         """Like `leader_term`, but also empty where a leaderless protocol accepts commands that it cannot decide."""
         term = self.leader_term()
         leaderless = term and self.driver.capabilities.routing != "leader"
-        return "" if leaderless and self.health.why_not_ready(ignoring=[Check.CERTIFICATE]) else term
+        if not leaderless:
+            return term
+        is_blocked = self.health.why_not_ready(ignoring=[Check.CERTIFICATE, Check.SERVING])  # a drain does not count
+        return term if self.availability.in_contact and not is_blocked else ""
 
     @property
     def may_issue_session_ids(self) -> bool:

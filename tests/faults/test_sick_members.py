@@ -17,6 +17,7 @@ import pytest
 
 from bench.micro import go
 from bench.micro.harness import running_cluster
+from deploy import Cluster
 from deploy.administration import admin
 from deploy.administration.members import Members
 from deploy.security.certificates import CertificateAuthority
@@ -29,6 +30,7 @@ from replica.rpc import Channel
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 from tests.support.nodes import eventually, nodes
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 
 from .test_procedures import program  # noqa: F401 - a fixture
 
@@ -186,7 +188,7 @@ def test_every_condition_has_a_row_or_a_reason():
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS and authentication"])
 @pytest.mark.parametrize("role", ["follower", "leader"])
 @pytest.mark.parametrize("condition", ROWS, ids=lambda condition: condition.name)
-async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, condition, role, secure):  # noqa: F811
+async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, condition, role, secure):  # noqa: F811
     # As on etcd, a partition fails the calls that reach the member, and ends the streams that asked for a leader.
     is_partition = condition is Condition.ISOLATED
     flags = ["-clients", CALLERS, "-writers", CALLERS, "-interval", "100ms", "-read-back"]
@@ -224,6 +226,35 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, conditi
     print(f"{condition.name}, {role}:", dict(Counter(each["error"] for each in failures)))  # noqa: T201
     assert not [each for each in failures if each["began"] > (healed if is_partition else began)]
     assert is_partition or max(Counter(each["client"] for each in failures).values(), default=0) <= 1
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("upgraded", [(), (2,)], ids=["all earlier", "one upgraded"])
+def test_a_newcomer_among_members_of_the_last_release_fails_no_call(program, tmp_path, upgraded):  # noqa: F811
+    async def run_beside_newcomer():
+        configs = cluster.configurations()
+        async with nodes(tmp_path, etcd__enabled=True, cluster=configs[0].cluster) as own:
+            own.members = {each.replica: (each.peer, each.client) for each in configs[0].members}
+            node = await own.join(4, *own.members.pop(3))
+            with go.running_load([program, "-require-leader", "-read-back", "-interval", "100ms"]) as verify:
+                await eventually(lambda: Condition.ISOLATED in node.engine.availability, "a long wait")
+                for _ in range(3):
+                    assert not await asyncio.to_thread(verify, ",".join(cluster.endpoints))
+            assert node._gateway._router._upstreams.current == sum(upgraded)
+
+    directory = tmp_path / "cluster"
+    run_cli(
+        released_sources(tmp_path / "sources", PREVIOUS), "cluster", "up", "--folder", directory, "--base-port", "0"
+    )
+    cluster = Cluster.open(directory)
+    try:
+        for replica in upgraded:
+            cluster.restart(replica)
+        cluster.stop(3)
+        asyncio.run(run_beside_newcomer())
+    finally:
+        cluster.down()
 
 
 @pytest.mark.slow

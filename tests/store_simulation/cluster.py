@@ -181,6 +181,8 @@ class Cluster:
         """When a replica last ended without a chance to finish its background work."""
         self.is_calm = False
         """The faults are over, and the cluster has recovered from them."""
+        self.further_endpoints = []
+        """Replicas that etcd's clients call although they are no members."""
         self._sites = {}
         self.nodes = [Node(self, number, joins=False) for number in range(1, plan.replicas + 1)]
 

@@ -18,6 +18,8 @@ from replica.consensus.bodega.options import BodegaOptions
 from replica.driver.link_tracker import LinkTracker
 from replica.gateways.barrier import ReadBarrier
 from replica.gateways.etcd import watch as etcd_watch
+from replica.gateways.etcd.forwarding.relays import WatchRelay
+from replica.gateways.etcd.forwarding.router import HERE, Router
 from replica.gateways.etcd.queue_view import QueueView
 from replica.gateways.etcd.wait_queues import WaitQueues
 from replica.kv import evaluation
@@ -240,6 +242,17 @@ def native_observer_reads_the_present_value():
         await original(observer, revision)
         observer._close_watch()
         await observer._read()
+
+
+@_bug("sick members", "Counter", seconds=0, sickness="no_space")
+def sick_member_refuses_its_calls():
+    """As in release 0.9.0, where every third put failed."""
+    Router._place = lambda *_: asyncio.sleep(0, result=HERE)
+
+
+@_bug("watches", "Counter", seconds=0, sickness="no_space")
+def moved_watch_forgets_its_position():
+    WatchRelay._advance = lambda *_: None
 
 
 @_bug("revocations", "Revocations", seconds=2)

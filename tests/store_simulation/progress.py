@@ -2,7 +2,7 @@
 
 The cluster ought to serve in two cases:
 
-1. Healthy members that are connected both ways form the protocol's quorums, and one of them is not drained.
+1. Healthy members that are connected both ways form the protocol's quorums, even if all are drained.
 2. That was so when an operator's command began, the command succeeded, and no fault has begun since.
 
 A short fault would end before the bound, and hide an outage. So while a probe is overdue although the cluster ought to
@@ -89,7 +89,7 @@ class ProgressChecker:
         healthy = [node for node in self._cluster.members if _is_healthy(node)]
         for size in range(len(healthy), 0, -1):
             for group in combinations(healthy, size):
-                if _is_connected(group) and not all(node.drained for node in group) and self._has_quorums(group):
+                if _is_connected(group) and self._has_quorums(group):
                     return group
         return ()
 

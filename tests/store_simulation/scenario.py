@@ -11,6 +11,7 @@ from .nemesis import FAULTS, Nemesis
 from .operations import OPERATIONS, Operator
 from .plan import ROTATION, draw_plan
 from .progress import ProgressChecker
+from .sickness import SICKNESSES, check_sick_member, may_be_sick
 from .workloads import WORKLOADS
 from .workloads.client import Client
 from .workloads.etcd import EtcdProbe
@@ -19,11 +20,14 @@ from .world.network import NETWORK
 from .world.scheduler import SCHEDULER
 
 FAULTS_S = 8.0
+SICKNESS_SHARE = 0.3
 RETRANSMISSION_S = 2.0
 """For about this long after a partition, TCP may still deliver what was sent during it."""
 
 
-async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operations=None, workloads=None):
+async def run_seed(
+    seed, *, seconds=FAULTS_S, protocol=None, faults=None, operations=None, workloads=None, sickness=None
+):
     """Return the run's statistics. A keyword argument replaces what the seed would choose."""
 
     def stream(name):
@@ -33,6 +37,8 @@ async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operat
         drawn = random.sample(list(kinds), random.randint(least, most))
         return drawn if given is None else given
 
+    if sickness is None and faults is None and stream("has sickness").random() < SICKNESS_SHARE:
+        sickness = stream("sickness").choice(list(SICKNESSES))
     random = stream("kinds")
     faults, operations = choose(faults, FAULTS, 2, 6), choose(operations, OPERATIONS, 1, 3)
     workloads = choose(workloads, WORKLOADS, 2, 4)
@@ -67,6 +73,8 @@ async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operat
         await _finish(repeating)
     await _verify(cluster, [client.workload for client in probes + clients])
     undoing.cancel()
+    if sickness:
+        await _make_a_member_sick(cluster, sickness, stream("sick member"))
     return {
         "protocol": cluster.plan.protocol,
         "faults": nemesis.injected,
@@ -74,6 +82,14 @@ async def run_seed(seed, *, seconds=FAULTS_S, protocol=None, faults=None, operat
         "revisions": len(cluster.ledger.changes) - 1,
         "outage_s": round(progress.longest_outage_s, 1),
     }
+
+
+async def _make_a_member_sick(cluster, kind, random):
+    await asyncio.sleep(RETRANSMISSION_S)
+    await cluster.wait_until_ready()
+    node = random.choice([cluster.leader, None]) or random.choice(cluster.members)
+    if may_be_sick(cluster, node, kind):
+        await check_sick_member(cluster, node, kind, random.choice([0.3, 2, 7]), random)
 
 
 async def _finish(clients):

@@ -1,8 +1,9 @@
-"""What an etcd client sees that knows only one member, while that member is sick, drained or stopping."""
+"""What etcd's clients see of a member that is sick, drained or stopping. Most of them know no other member."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from math import inf
+from random import Random
 
 import pytest
 
@@ -14,13 +15,16 @@ from replica.kv.layout import CorruptState
 from replica.node.availability import Condition
 from replica.node.clients import password_checks
 from replica.rpc import Channel, RpcError, Status
+from replica.wire.etcd import election_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd_auth import READWRITE, UsersClient
+from tests.support.marks import slow
 
 from . import faults
 from .cluster import eventually, start_cluster
 from .plan import PROTOCOLS
 from .scripted import simulated
+from .sickness import SICKNESSES, check_sick_member, run_at, stall
 from .world.scheduler import SCHEDULER
 
 pytestmark = pytest.mark.heavy
@@ -52,15 +56,21 @@ def is_forwarding(node):
 
 @asynccontextmanager
 async def stalled(node):
-    with faults.delay_syncs(node.machine, inf):
-        node.replica._watchdog.test_disk()
-        await eventually(lambda: Condition.STALLED_DISK in node.engine.availability, "the step-down")
+    async with stall(None, node):
         yield
     await eventually(lambda: not is_forwarding(node), "the recovery")
     await asyncio.sleep(0.5)  # the streams return
 
 
-@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("kind", SICKNESSES)
+@simulated
+async def test_only_calls_in_flight_fail(kind, role):
+    cluster = await start_cluster(settings=THREADED, authentication=role == "leader")
+    await check_sick_member(cluster, cluster.leader if role == "leader" else cluster.followers[0], kind, 7, Random(0))
+
+
+@pytest.mark.parametrize("protocol", [PROTOCOLS[0], *map(slow, PROTOCOLS[1:])])
 @simulated
 async def test_a_short_stall_ends_no_stream_and_fails_no_call(protocol):
     cluster = await start_cluster(protocol=protocol, settings=THREADED)
@@ -69,11 +79,11 @@ async def test_a_short_stall_ends_no_stream_and_fails_no_call(protocol):
     await client("", "LeaseGrant", ID=7, TTL=5)
     events, renewals = await client.watch(key=b"k"), client.stream("", "LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
 
-    async def stall():
+    async def stall_once():
         with faults.delay_syncs(node.machine, inf):
             await asyncio.sleep(1.5)
 
-    stalling, forwarded = asyncio.create_task(stall()), set()
+    stalling, forwarded = asyncio.create_task(stall_once()), set()
     for version in range(1, 50):
         await client("", "Put", key=b"k", lease=7)
         assert (await client("", "Range", key=b"k", serializable=version % 2 == 0)).kvs[0].version == version
@@ -127,6 +137,33 @@ async def test_watches_keep_their_ids_and_options_through_every_move():
     assert (canceled.watch_id, canceled.canceled) == (0, True)
     async with stalled(node):
         await expect_events(3)
+
+
+@simulated
+async def test_a_candidate_keeps_its_place_and_an_observer_misses_no_value():
+    cluster = await start_cluster(settings=THREADED)
+    healthy, client, campaigns = Client(cluster.leader), Client(cluster.followers[0]), []
+    for lease, candidate in enumerate((healthy, client, healthy), 1):
+        await healthy("", "LeaseGrant", ID=lease, TTL=600)
+        campaigns.append(asyncio.create_task(candidate("", "Campaign", name=b"e", lease=lease, value=b"%d" % lease)))
+        await asyncio.sleep(0.1)
+    leader, observer = (await campaigns[0]).leader, client.stream("", "Observe", election_pb2.LeaderRequest(name=b"e"))
+    assert (await observer.next()).kv.value == b"1"
+    for _ in range(3):
+        await healthy("", "Compact", revision=(await healthy("", "Put", key=b"other")).header.revision)
+
+    async def proclaim():
+        for number in range(100):
+            await healthy("", "Proclaim", leader=leader, value=b"v%d" % number)
+            await asyncio.sleep(0.05)
+
+    async with stalled(cluster.followers[0]):
+        proclaiming = asyncio.create_task(proclaim())
+    await proclaiming
+    await healthy("", "Resign", leader=leader)
+    assert (await campaigns[1]).leader.lease == 2
+    assert [(await observer.next()).kv.value for _ in range(101)] == [*(b"v%d" % n for n in range(100)), b"2"]
+    campaigns[2].cancel()
 
 
 @simulated
@@ -186,7 +223,7 @@ async def test_status_and_administration_say_what_is_wrong(problem):
     node = cluster.followers[0] if problem == "damaged" else cluster.add_node()
     await eventually(lambda: node.replica, "the start")
     if problem == "damaged":
-        node.engine.fail(CorruptState("keys", b"key", "a wrong checksum"))
+        await run_at(node, node.engine.fail, CorruptState("keys", b"key", "a wrong checksum"))
     await asyncio.sleep(10)
     client = Client(node)
     await client("", "Put", key=b"k")
@@ -226,7 +263,7 @@ async def test_among_members_that_take_no_forwarded_calls_a_client_is_sent_on():
     assert not (await client("", "Range", key=b"k")).count
 
 
-@pytest.mark.parametrize("protocol", ["multipaxos", "raft", "n2paxos", "mencius", "sdpaxos", "chain"])
+@pytest.mark.parametrize("protocol", ["multipaxos", "mencius", *map(slow, ["raft", "n2paxos", "sdpaxos", "chain"])])
 @simulated
 async def test_two_drained_survivors_serve_under_one_leader(protocol):
     cluster = await start_cluster(protocol=protocol)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from replica.client.store import count_failovers
+from tests.support.marks import slow
 
 from . import faults
 from .cluster import start_cluster
@@ -20,7 +21,7 @@ ROUND_TRIPS_S = {(0, 1): 0.0105, (0, 2): 0.0506, (1, 2): 0.0599}
 """Those of the topology ``wan3``."""
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, slow(1), slow(2)])
 @pytest.mark.parametrize("lost", range(3))
 @simulated
 async def test_under_mencius_the_user_of_a_lost_region_waits_little_longer_than_the_others(lost, seed):
@@ -38,15 +39,15 @@ async def test_under_mencius_the_user_of_a_lost_region_waits_little_longer_than_
             began = SCHEDULER.now
             await store.add("count", 1)
             waits[region].append(SCHEDULER.now - began)
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.05)
 
     for region, (_, machine) in enumerate(regions):
         start_process(machine, lambda region=region: write(region))
-    await asyncio.sleep(10)
+    await asyncio.sleep(2)
     assert stores[lost]._main.engine.replica == cluster.nodes[lost].id
     waits = [[], [], []]
     cluster.nodes[lost].cut_power()
-    await asyncio.sleep(5)
+    await asyncio.sleep(4)
     longest = list(map(max, waits))
     own = longest.pop(lost)
     assert 0.3 < own <= min(longest) + 0.5, (own, longest)

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
+from replica.client.errors import Compacted
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.node.clients.access import Grant
@@ -13,6 +14,7 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import election_pb2 as pb
 
 from .alarms import Alarms
+from .forwarding.relays import ObserveRelay
 from .headers import Headers
 from .queue_view import QueueView, range_of
 from .ranges import from_etcd_revision, to_etcd_kv, to_etcd_revision
@@ -68,7 +70,11 @@ class ElectionService:
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
         """Stream every value of every leader, from the current one on. Raises `Compacted` rather than skip one."""
-        view, reported = await self._read_queue(request.name, grant), None
+        if (last := ObserveRelay.last_response(request)) is None:
+            view, reported = await self._read_queue(request.name, grant), None
+        else:
+            view = await self._resume_queue(request.name, last, grant)
+            reported = view.first()
         async with aclosing(view.follow()) as changes:
             while True:
                 self._store.authorizer.check(grant, [range_of(request.name)])
@@ -84,6 +90,16 @@ class ElectionService:
         await view.load()
         return view
 
+    async def _resume_queue(self, name: bytes, last: pb.LeaderResponse, grant: Grant | None) -> QueueView:
+        """Read the queue as of an observer's last response, or of a compaction up to which its leader was the same."""
+        await self._store.authorize_read(grant, [range_of(name)])
+        view, history = QueueView(self._store, name), self._store.history
+        await view.load(min(max(from_etcd_revision(last.header.revision), history.compacted), history.revision))
+        found = view.first()
+        if found is None or to_etcd_revision(found.mod_revision) != last.kv.mod_revision:
+            raise Compacted("the election's next value was compacted", history.compacted)
+        return view
+
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         return [
@@ -91,7 +107,15 @@ class ElectionService:
             Method(SERVICE, "Proclaim", pb.ProclaimRequest, self.proclaim, "/election/proclaim", writes=True),
             Method(SERVICE, "Leader", pb.LeaderRequest, self.leader, "/election/leader"),
             Method(SERVICE, "Resign", pb.ResignRequest, self.resign, "/election/resign", writes=True),
-            Method(SERVICE, "Observe", pb.LeaderRequest, self.observe, "/election/observe", streams=True),
+            Method(
+                SERVICE,
+                "Observe",
+                pb.LeaderRequest,
+                self.observe,
+                "/election/observe",
+                streams=True,
+                relay=ObserveRelay,
+            ),
         ]
 
 

@@ -49,9 +49,9 @@ class QueueView:
         check_intact(self._store.history, self.revision)
         return self._store.history.at(self.first_key, self.revision) if self._order else None
 
-    async def load(self) -> None:
-        """Read the queue from the applied state. Call it once."""
-        revision = self._store.history.revision
+    async def load(self, revision: int | None = None) -> None:
+        """Read the queue at a revision, by default the applied one. Call it once."""
+        revision = self._store.history.revision if revision is None else revision
         with self._store.history.pinned(revision):
             async for items in self._store.interval(self._keys.first, self._keys.last, revision):
                 for item in items:

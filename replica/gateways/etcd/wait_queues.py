@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from replica.client.errors import Overloaded, PermissionDenied, StorageFull, Unauthenticated, Unavailable
 from replica.client.session.connection import TrackedWrite
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.features import LEVEL_8
@@ -33,6 +34,9 @@ SESSION_TTL_MS = 60_000
 
 RETRY_S: Final = 0.5
 """Delay before a refused release is sent again."""
+
+REPEAT_S: Final = 2.0
+"""How long an `Interrupted` call keeps its claim, so that it keeps its place when it is repeated at another member."""
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """How long a stopping replica tries to take its failed calls out of their queues. It may need an election."""
@@ -81,8 +85,9 @@ class WaitQueues:
                 await self._store.write(kv.Put(key, value, lease, adopted.mod_revision), grant)
             entry = QueueEntry(key, _create_revision(joined), lease)
             await self._wait(name, entry, self._store.authorizer.outlive_login(grant))
-        except (Exception, asyncio.CancelledError):
-            leaving = asyncio.create_task(self._leave(key, joining, own_lease))
+        except (Exception, asyncio.CancelledError) as error:
+            delay_s = REPEAT_S if isinstance(error, Interrupted) and not own_lease else 0.0
+            leaving = asyncio.create_task(self._leave_after(delay_s, key, joining, own_lease))
             self._leaving.add(leaving)
             leaving.add_done_callback(self._leaving.discard)
             leaving.add_done_callback(retrieve_exception)
@@ -112,6 +117,11 @@ class WaitQueues:
         current = self._store.history.latest(entry.key)
         if current is None or current.create_revision != entry.created:
             raise errors.LEASE_NOT_FOUND.error()
+
+    async def _leave_after(self, delay_s: float, key: bytes, joining: TrackedWrite, own_lease: int) -> None:
+        if delay_s:
+            await asyncio.sleep(delay_s)
+        await self._leave(key, joining, own_lease)
 
     async def _leave(self, key: bytes, joining: TrackedWrite, own_lease: int) -> None:
         """Undo a call's join, once its outcome is known. ``own_lease`` is one whose id no client has received."""

@@ -55,6 +55,31 @@ async def test_readiness_follows_the_replicas_and_needs_no_credential(tmp_path, 
             assert sample("synod_console_ready") == 0
 
 
+@pytest.mark.heavy
+@pytest.mark.parametrize("survivors", [1, 2])
+async def test_a_console_that_cannot_follow_a_recovery_is_not_ready(tmp_path, monkeypatch, survivors):
+    monkeypatch.setattr("synod.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
+    async with nodes(tmp_path / "old") as old, nodes(tmp_path / "new", cluster="recovered") as new:
+        await old.start()
+        await old.ready()
+        endpoints = ",".join(address for _, address in old.members.values())
+        async with console_client(endpoints, tmp_path / "root") as client:
+            assert (await client.get("/runs")).status_code == 200
+            view = client.app.state.callers.anonymous.metadata.store._view
+            await old.stop()
+            new.members = dict(list(old.members.items())[:survivors])
+            await new.start()
+            await eventually(lambda: all(node.housekeeper.ready for node in new.running.values()), "the new cluster")
+            await eventually(lambda: len(view.foreign) == survivors, "the idle connection finds it", 120)
+            ready = await client.get("/ready")
+            if survivors == 1:
+                assert (ready.status_code, "restart the console" in ready.text) == (503, True)
+            else:
+                assert (ready.status_code, (await client.get("/runs")).status_code) == (200, 200)
+        async with console_client(endpoints, tmp_path / "root") as restarted:
+            assert (await restarted.get("/ready")).status_code == 200
+
+
 async def test_metrics_name_routes_and_the_log_has_no_secret(secured, tmp_path, capsys):
     async with console_client(secured, tmp_path / "root", access_log=True, base_path="/lab") as client:
         client.base_url, token = client.base_url.join("/lab"), {"authorization": "Bearer write-secret"}

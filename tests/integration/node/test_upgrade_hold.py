@@ -190,3 +190,12 @@ async def test_a_release_while_a_member_is_down_keeps_the_level_and_says_what_to
     assert (status, "no answer from replica 2" in output, "repeat" in output) == (0, True, True)
     await rounds(stepped)
     assert (levels(stepped), locked_out(stepped)) == ({2}, [])
+
+
+async def test_a_hold_at_the_highest_level_does_not_claim_that_releases_of_that_level_are_locked_out(tmp_path):
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        await eventually(lambda: levels(cluster) == {SUPPORTED_LEVEL}, "the highest level")
+        status, output = await command(cluster, "hold")
+    assert status == 0
+    assert f"only the releases that do not support level {SUPPORTED_LEVEL} are locked out" in output

@@ -42,9 +42,12 @@ class RoundRobin:
             self._subchannels[node.id] = Subchannel(node)
         return self._subchannels[node.id]
 
+    def _endpoints(self):
+        return [*self._cluster.members, *self._cluster.further_endpoints]
+
     async def pick(self):
         """Return the next channel. The client asks gRPC to wait until there is one."""
-        while not (ready := [each for each in map(self.subchannel, self._cluster.members) if each.poll()]):
+        while not (ready := [each for each in map(self.subchannel, self._endpoints()) if each.poll()]):
             await asyncio.sleep(POLL_S)
         self._position += 1
         return ready[self._position % len(ready)].channel

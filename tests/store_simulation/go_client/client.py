@@ -17,6 +17,10 @@ REPEATABLE = {"Range", "LeaseGrant", "LeaseRevoke", "LeaseTimeToLive", "LeaseLea
 ATTEMPTS_MAX = 100
 BACKOFF_S = 0.025
 INVALID_TOKEN = "etcdserver: invalid auth token"
+NO_CONNECTION = "there is no connection available"
+"""After this text any call is repeated."""
+
+VERSION = (("client-api-version", "3.5"),)
 
 _MODULES = {"Lock": lock_pb2, "Election": election_pb2}
 
@@ -53,7 +57,7 @@ class GoClient:
         path, request, response = _describe(method)
         is_repeatable, was_refused = method.partition("/")[2] in REPEATABLE, False
         for attempt in count(1):
-            metadata = () if method == "Auth/Authenticate" else await self._metadata(node, require_leader)
+            metadata = VERSION if method == "Auth/Authenticate" else await self._metadata(node, require_leader)
             channel = await self._pick(node)
             options = {"metadata": metadata, "timeout_s": deadline - asyncio.get_running_loop().time()}
             try:
@@ -64,9 +68,10 @@ class GoClient:
                 if _was_not_begun(error) and not was_refused:
                     was_refused = True
                     continue
+                may_repeat = is_repeatable or error.details() == NO_CONNECTION
                 if error.details() == INVALID_TOKEN:
                     self.forget_token()
-                elif not is_repeatable or error.code() != Status.UNAVAILABLE or attempt >= ATTEMPTS_MAX:
+                elif not may_repeat or error.code() != Status.UNAVAILABLE or attempt >= ATTEMPTS_MAX:
                     raise
             await asyncio.sleep(BACKOFF_S)
         raise AssertionError
@@ -89,4 +94,4 @@ class GoClient:
         if self._user and not self._token:
             login = await self.call("Auth/Authenticate", node, timeout_s=60, name=self._user, password=PASSWORD)
             self._token = login.token
-        return (("token", self._token),) * bool(self._user) + (("hasleader", "true"),) * require_leader
+        return VERSION + (("token", self._token),) * bool(self._user) + (("hasleader", "true"),) * require_leader

@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from replica.gateways.errors import Interrupted
+from replica.gateways.etcd.responses import field_tag, varint
 from replica.gateways.etcd.services import SerializedMessage
+from replica.wire.etcd import election_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 
 NO_WATCH: Final = -1
@@ -20,6 +24,9 @@ NO_WATCH: Final = -1
 
 FIRST_WATCH: Final = -(1 << 63)
 """Stands for the watch id 0, which a request cannot choose: there it asks the server for an id."""
+
+LAST_RESPONSE_FIELD: Final = 1000
+"""A field that etcd's `LeaderRequest` does not have. It holds the revisions of the observer's last response."""
 
 _PROGRESS_REQUEST: Final = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
 
@@ -43,6 +50,40 @@ class KeepAliveRelay:
 
     def translate(self, response: Any) -> Sequence[Any]:
         self._unanswered.popleft()
+        return (response,)
+
+    def interrupted(self, interruption: Interrupted) -> None: ...
+
+
+class ObserveRelay:
+    """Continues the observation of an election after the last value that the client has received."""
+
+    checkpoint: ClassVar[Message | None] = None
+    cancellable: ClassVar[bool] = False
+
+    def __init__(self, request: election_pb2.LeaderRequest) -> None:
+        self._name = request.name
+        self._last = election_pb2.LeaderResponse()
+
+    def begin(self, *, forwarded: bool) -> election_pb2.LeaderRequest:
+        request = election_pb2.LeaderRequest(name=self._name)
+        if last := self._last.SerializeToString():
+            request.MergeFromString(field_tag(LAST_RESPONSE_FIELD) + varint(len(last)) + last)
+        return request
+
+    @staticmethod
+    def last_response(request: election_pb2.LeaderRequest) -> election_pb2.LeaderResponse | None:
+        """Return the response after which a request continues, if it does."""
+        for each in UnknownFieldSet(request):
+            if each.field_number == LAST_RESPONSE_FIELD and isinstance(each.data, bytes):
+                with suppress(DecodeError):
+                    return election_pb2.LeaderResponse.FromString(each.data)
+        return None
+
+    def translate(self, response: Any) -> Sequence[Any]:
+        if isinstance(response, SerializedMessage):
+            response = election_pb2.LeaderResponse.FromString(response.data)
+        self._last.header.revision, self._last.kv.mod_revision = response.header.revision, response.kv.mod_revision
         return (response,)
 
     def interrupted(self, interruption: Interrupted) -> None: ...
