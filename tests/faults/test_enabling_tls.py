@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 
 import pytest
 
@@ -47,7 +48,7 @@ class Servers:
             settings += [f"security.{side}.{name}={getattr(files, name)}" for name in names]
         members = ",".join(f"{each}={'/'.join(addresses)}" for each, addresses in self._members.items())
         flags = ["--cluster=test", f"--replica={replica}", f"--members={members}", f"--data={self._root}/{replica}"]
-        return [sys.executable, "-m", "synod", "serve", *flags, *(f"--set={each}" for each in settings)]
+        return [Path(sys.executable).with_name("synod"), "serve", *flags, *(f"--set={each}" for each in settings)]
 
 
 @asynccontextmanager

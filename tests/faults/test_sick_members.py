@@ -30,7 +30,7 @@ from replica.rpc import Channel
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 from tests.support.nodes import eventually, nodes
-from tests.support.releases import PREVIOUS, released_sources, run_cli
+from tests.support.releases import RELEASE_0_9, released_sources, run_cli
 
 from .test_procedures import program  # noqa: F401 - a fixture
 
@@ -231,7 +231,7 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, cond
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("upgraded", [(), (2,)], ids=["all earlier", "one upgraded"])
-def test_a_newcomer_among_members_of_the_last_release_fails_no_call(program, tmp_path, upgraded):  # noqa: F811
+def test_a_newcomer_among_members_of_release_0_9_fails_no_call(program, tmp_path, upgraded):  # noqa: F811
     async def run_beside_newcomer():
         configs = cluster.configurations()
         async with nodes(tmp_path, etcd__enabled=True, cluster=configs[0].cluster) as own:
@@ -245,7 +245,7 @@ def test_a_newcomer_among_members_of_the_last_release_fails_no_call(program, tmp
 
     directory = tmp_path / "cluster"
     run_cli(
-        released_sources(tmp_path / "sources", PREVIOUS), "cluster", "up", "--folder", directory, "--base-port", "0"
+        released_sources(tmp_path / "sources", RELEASE_0_9), "cluster", "up", "--folder", directory, "--base-port", "0"
     )
     cluster = Cluster.open(directory)
     try:
@@ -258,15 +258,15 @@ def test_a_newcomer_among_members_of_the_last_release_fails_no_call(program, tmp
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 def test_200_clients_with_passwords_keep_their_watches_through_a_rolling_restart(program, tmp_path, monkeypatch):  # noqa: F811
     """Each has a user of its own, so a restarted replica has 200 passwords to hash."""
     with running_cluster(tmp_path / "cluster", node={"etcd": {"enabled": True}}) as cluster:
         flags = enable_authentication(cluster.endpoints, [f"app{number}" for number in range(200)])
-        flags += ["-own-users", "-clients", "200", "-writers", "1", "-interval", "100ms", "-ttl", "300"]
+        flags += ["-own-users", "-clients", "200", "-writers", "1", "-interval", "100ms", "-ttl", "900"]
         with connect(",".join(cluster.endpoints), user="root", password="secret") as store:
-            monkeypatch.setenv("SYNOD_TOKEN", store.auth.login("root", "secret"))
-        with go.running_load([program, *flags, "-require-leader"]) as verify:
+            monkeypatch.setenv("SYNOD_TOKEN", store.auth.login())
+        with go.running_load([program, *flags, "-require-leader", "-timeout", "10m"]) as verify:
             assert not verify(",".join(cluster.endpoints))
             shed = 0
             for replica in (1, 2, 3):

@@ -24,7 +24,6 @@ const (
 	warmUpReads  = 6
 	putsPerCheck = 12
 	pollInterval = 10 * time.Millisecond
-	timeout      = 2 * time.Minute
 )
 
 type failure struct {
@@ -44,6 +43,7 @@ type worker struct {
 var (
 	ctx         = context.Background()
 	ttlSeconds  = flag.Int("ttl", 15, "the leases' time to live, in seconds")
+	timeout     = flag.Duration("timeout", 2*time.Minute, "how long a verification may take")
 	clientCount = flag.Int("clients", 6, "the number of clients")
 	writerCount = flag.Int("writers", 6, "how many of them put")
 	putInterval = flag.Duration("interval", 10*time.Millisecond, "the pause between two puts of a client")
@@ -189,7 +189,7 @@ func main() {
 		if _, err := fmt.Scanln(&endpoints); err != nil {
 			return
 		}
-		timer := time.AfterFunc(timeout, func() { log.Panic("timed out waiting for puts or events") })
+		timer := time.AfterFunc(*timeout, func() { log.Panic("timed out waiting for puts or events") })
 		if endpoints != strings.Join(config.Endpoints, ",") {
 			config.Endpoints = strings.Split(endpoints, ",")
 			for _, w := range workers {

@@ -6,6 +6,7 @@ import json
 import httpx
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from deploy.security.certificates import CertificateAuthority
 from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin
@@ -65,12 +66,11 @@ async def test_a_certified_newcomer_passes_its_clients_certificate_on(tmp_path):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("case", ["another cluster", "weaker listener", "uncertified", "own token file"])
+@pytest.mark.parametrize("case", ["weaker listener", "uncertified", "own token file"])
 async def test_forwarding_bypasses_no_protection(tmp_path, case):
     ca, tokens = CertificateAuthority(tmp_path / "certs"), tmp_path / "tokens.toml"
     tokens.write_text(f'[[tokens]]\nname = "a"\nsha256 = "{"a" * 64}"\nrole = "read"\n')
     member, newcomer = {
-        "another cluster": lambda: ({}, {"cluster": "other"}),
         "weaker listener": lambda: (tls_settings(ca, 1, "peer", "client"), tls_settings(ca, 2, "peer")),
         "uncertified": lambda: (tls_settings(ca, 1, "client"), tls_settings(ca, 2, "client")),
         "own token file": lambda: ({}, {"security__tokens": str(tokens)}),
@@ -94,7 +94,11 @@ async def test_an_uncertified_newcomer_cannot_vouch_for_a_user(tmp_path):
         await UsersClient(channel).enable()
         metadata = cluster.running[2].links.transport.introduction()
         async with Channel(cluster.members[1][0]) as peer:
-            for request, error in ((msgspec.msgpack.encode(header), "user name is empty"), (b"\xc1", "not decode")):
+            for request, error in (
+                (msgspec.msgpack.encode(header), "user name is empty"),
+                (msgspec.msgpack.encode(replace(header, origin=Origin("other", ()))), "no replica of this cluster"),
+                (b"\xc1", "not decode"),
+            ):
                 with pytest.raises(RpcError, match=error):
                     await peer.unary(FORWARD, request, metadata=metadata)
 
