@@ -43,7 +43,7 @@ class ForwardingClient:
         self._upstreams = upstreams
         self._movable: dict[_UpstreamCall, tuple[ReplicaId, Message | None]] = {}
         """The streams that have a relay, each with its upstream and its `Relay.checkpoint`."""
-        upstreams.on_recovered = upstreams.on_replaced = self._recall_streams
+        upstreams.on_change = self._recall_streams
 
     async def call(self, peer: ReplicaId, method: Method, request: Message, caller: Caller) -> EncodedResponse:
         """Make a unary call. A large response counts towards this replica's memory budget too."""
@@ -107,10 +107,10 @@ class ForwardingClient:
                 if upstream.lost:
                     self._upstreams.lost(peer)
 
-    def _recall_streams(self, former: ReplicaId = 0) -> None:
-        """Interrupt the streams at a ``former`` upstream, or all, so that the router places them again."""
+    def _recall_streams(self) -> None:
+        """Interrupt the streams at former upstreams, so that the router places them again."""
         for upstream, (peer, checkpoint) in self._movable.items():
-            if former in {0, peer}:
+            if peer != self._upstreams.current:
                 if checkpoint is not None:
                     upstream.send(checkpoint)
                 delay_s = self._store.engine.link_monitor.health[peer].timeout_s(RETURN_DELAY_S)

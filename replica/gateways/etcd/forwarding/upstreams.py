@@ -46,8 +46,10 @@ class Upstreams:
         """A search has ended since forwarding began or the upstream was lost."""
         self.refused = False
         """In the last search, a member that may be healthy would take no calls from here, as one of release 0.9."""
-        self.on_recovered: Callable[[], None] = lambda: None
-        self.on_replaced: Callable[[ReplicaId], None] = lambda _peer: None
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when there is a new upstream, and when forwarding ends."""
+        self._answering: set[ReplicaId] = set()
+        """The peers that have answered their last check in any way."""
         self._checked = asyncio.Event()
         self._calls: defaultdict[ReplicaId, Counter[Channel]] = defaultdict(Counter)
         self._running = False
@@ -88,7 +90,7 @@ class Upstreams:
             await asyncio.sleep(CHECK_INTERVAL_S)
         self._store.forwarding = False
         self._publish(0)
-        self.on_recovered()
+        self.on_change()
 
     async def _catch_up(self) -> bool:
         try:
@@ -114,9 +116,10 @@ class Upstreams:
     def _publish(self, peer: ReplicaId) -> None:
         if not self._store.forwarding:
             peer = 0  # it has ended during the search
-        if peer and peer != self.current:
+        previous, self.current, self.searched = self.current, peer, True
+        if peer and peer != previous:
             self._engine.log.info("forwarding etcd calls", peer=peer, problem=self._engine.availability.watch_problem)
-        self.current, self.searched = peer, True
+            self.on_change()
         self._checked.set()
         self._checked = asyncio.Event()
 
@@ -135,11 +138,10 @@ class Upstreams:
             for check in asyncio.as_completed(checks):
                 peer, answer = await check
                 if answer is Readiness.SERVING:
-                    if previous and previous != peer:
-                        self.on_replaced(previous)
                     return peer
+                # Without a fault, a call can as well wait for a leader here.
                 if answer is Readiness.ELECTING and self._engine.availability.fault:
-                    electing = electing or peer  # without a fault, a call can as well wait for a leader here
+                    electing = peer if peer == previous or not electing else electing
                 refused |= answer is None
         finally:
             self.refused = refused
@@ -150,6 +152,7 @@ class Upstreams:
 
     async def _check(self, peer: ReplicaId) -> tuple[ReplicaId, Readiness | None]:
         """Return the peer and its readiness, which is None if it takes no calls from this replica."""
+        self._answering.discard(peer)
         if not self._peers.reaches(peer):
             return peer, Readiness.UNAVAILABLE
         timeout_s = CHECK_TIMEOUT_S + self._engine.link_monitor.health[peer].timeout_s(0.0)
@@ -157,17 +160,20 @@ class Upstreams:
         try:
             with self.channel(peer) as channel:
                 reply = await channel.unary(CHECK, request, metadata=self._peers.introduction(), timeout_s=timeout_s)
+            self._answering.add(peer)
             return peer, msgspec.msgpack.decode(reply, type=Readiness)
         except RpcError as error:
-            refused = error.status in {Status.UNIMPLEMENTED, Status.PERMISSION_DENIED}
-            return peer, None if refused else Readiness.UNAVAILABLE
+            if error.status not in {Status.UNIMPLEMENTED, Status.PERMISSION_DENIED}:
+                return peer, Readiness.UNAVAILABLE
+            self._answering.add(peer)
+            return peer, None
         except (OSError, ValueError, msgspec.DecodeError):
             return peer, Readiness.UNAVAILABLE
 
     async def _close_unused(self) -> None:
-        """Close the idle channels, except the upstream's. A peer's next channel then has its current address."""
+        """Close the idle channels that are not needed, or do not work. A peer may have a new address."""
         for peer, calls in list(self._calls.items()):
             for channel in list(calls):
-                if peer != self.current and not calls[channel]:
+                if not calls[channel] and not (self._store.forwarding and peer in self._answering):
                     del calls[channel]
                     await channel.close()
