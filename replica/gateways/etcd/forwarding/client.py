@@ -202,6 +202,6 @@ async def _only(request: Message) -> AsyncIterator[Message]:
 
 
 def _response_type(method: Method) -> type[Message]:
-    descriptor = method.request.DESCRIPTOR.file.pool.FindMethodByName(f"{method.service}.{method.name}")
+    descriptor: Any = method.request.DESCRIPTOR.file.pool.FindMethodByName(f"{method.service}.{method.name}")
     kind: type[Message] = GetMessageClass(descriptor.output_type)
     return kind

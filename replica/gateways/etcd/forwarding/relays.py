@@ -74,7 +74,8 @@ class ObserveRelay:
     @staticmethod
     def last_response(request: election_pb2.LeaderRequest) -> election_pb2.LeaderResponse | None:
         """Return the response after which a request continues, if it does."""
-        for each in UnknownFieldSet(request):
+        fields: Any = UnknownFieldSet(request)  # its stubs lack the iteration
+        for each in fields:
             if each.field_number == LAST_RESPONSE_FIELD and isinstance(each.data, bytes):
                 with suppress(DecodeError):
                     return election_pb2.LeaderResponse.FromString(each.data)
