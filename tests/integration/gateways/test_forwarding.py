@@ -1,131 +1,117 @@
-"""Whose forwarded calls a member serves, and what the JSON API does at a member that is sick or stops."""
+"""Forwarding of writes from a gateway to the leader, and access control on the peer listener."""
 
 import asyncio
-import json
+import ssl
 
 import httpx
-import msgspec
 import pytest
-from msgspec.structs import replace
 
 from deploy.security.certificates import CertificateAuthority
-from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin
-from replica.gateways.etcd.services import StreamLogin
-from replica.kv.auth.records import Principal, Proof
-from replica.node.availability import Condition
-from replica.rpc import Channel, RpcError
-from tests.support.etcd_auth import READWRITE, UsersClient
-from tests.support.nodes import eventually, free_addresses, nodes
+from replica.client import PermissionDenied, connect_async
+from replica.rpc import Channel, Status, TlsFiles
+from replica.transport.links import PeerLink
+from replica.wire import typed as wire
+from replica.wire.etcd import rpc_pb2 as pb
+from tests.integration.node.test_membership import change
+from tests.integration.node.test_security import client_tls, start
+from tests.support.etcd import call
+from tests.support.nodes import nodes
+
+pytestmark = pytest.mark.heavy
 
 
-async def start_with_newcomer(cluster, member=None, newcomer=None):
-    """Start a member and a replica that waits to join, each with its settings. Return the latter's client address."""
-    await cluster.start(1, **member or {})
-    await cluster.ready()
-    cluster.members[2] = tuple(free_addresses(2))
-    await cluster.start(2, bootstrap=False, join=True, **newcomer or {})
-    return cluster.members[2][1]
+async def test_writes_reach_the_leader_over_tls_and_only_peers_may_attach(tmp_path):
+    authority = CertificateAuthority(tmp_path / "certs")
+    mine = authority.client("app")
+    files = TlsFiles(certificate=str(mine.certificate), key=str(mine.key), authority=str(mine.authority))
+    context = ssl.create_default_context(cafile=str(mine.authority))
+    context.load_cert_chain(mine.certificate, mine.key)
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
+        await start(cluster, authority)
+        await cluster.ready()
+        for peer, client in cluster.members.values():
+            async with Channel(client, files) as channel:
+                await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"v"), pb.PutResponse)
+                found = await call(channel, "KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
+                assert found.count == 1
+            async with httpx.AsyncClient(verify=context) as browser:
+                assert (await browser.get(f"https://{client}/health")).status_code == 200
+            context.set_alpn_protocols(["h2", "http/1.1"])
+            host, _, port = client.rpartition(":")
+            _, writer = await asyncio.open_connection(host, int(port), ssl=context)
+            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+            writer.close()
+            async with connect_async(peer, **client_tls(mine)) as store:
+                with pytest.raises(PermissionDenied, match="only members"):
+                    await store.put("k", "w")
 
 
-def http_client(address):
-    return httpx.AsyncClient(base_url=f"http://{address}", trust_env=False, timeout=60)
-
-
-def tls_settings(ca, replica, *sides):
-    files, names = ca.replica(replica, ("127.0.0.1",)), ("authority", "certificate", "key")
-    return {f"security__{side}__{name}": str(getattr(files, name)) for side in sides for name in names}
-
-
-async def test_a_replica_that_waits_to_join_serves_json_but_is_not_ready(tmp_path):
-    async with (
-        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
-        http_client(await start_with_newcomer(cluster)) as http,
-        http.stream("POST", "/v3/watch", json={"create_request": {"key": "aw=="}}) as watch,
-    ):
-        await http.post("/v3/kv/put", json={"key": "aw==", "value": "dg=="})
-        (item,) = (await http.post("/v3/kv/range", json={"key": "aw=="})).json()["kvs"]
-        lines = watch.aiter_lines()
-        assert json.loads(await anext(lines))["result"]["created"]
-        assert json.loads(await anext(lines))["result"]["events"] == [{"kv": item}]
-        assert Condition.JOINING.value in (await http.get("/readyz")).text
-        assert (await http.post("/v3/maintenance/status")).json()["errors"] == [Condition.JOINING.value]
-
-
-@pytest.mark.heavy
-async def test_a_certified_newcomer_passes_its_clients_certificate_on(tmp_path):
-    ca = CertificateAuthority(tmp_path / "certs")
-    async with nodes(tmp_path, 1, etcd__enabled=True) as cluster:
-        address = await start_with_newcomer(cluster, *(tls_settings(ca, n, "peer", "client") for n in (1, 2)))
-        async with Channel(address, ca.client("ann")) as channel:
-            client = UsersClient(channel)
-            await client.enable()
-            await client.add_user("ann", (READWRITE, b"k", b""))
-            await client("", "Put", key=b"k")
-            with pytest.raises(RpcError, match="permission denied"):
-                await client("", "Put", key=b"other")
-
-
-@pytest.mark.heavy
-@pytest.mark.parametrize("case", ["weaker listener", "uncertified", "own token file"])
-async def test_forwarding_bypasses_no_protection(tmp_path, case):
-    ca, tokens = CertificateAuthority(tmp_path / "certs"), tmp_path / "tokens.toml"
-    tokens.write_text(f'[[tokens]]\nname = "a"\nsha256 = "{"a" * 64}"\nrole = "read"\n')
-    member, newcomer = {
-        "weaker listener": lambda: (tls_settings(ca, 1, "peer", "client"), tls_settings(ca, 2, "peer")),
-        "uncertified": lambda: (tls_settings(ca, 1, "client"), tls_settings(ca, 2, "client")),
-        "own token file": lambda: ({}, {"security__tokens": str(tokens)}),
-    }[case]()
-    async with nodes(tmp_path, 1, etcd__enabled=True) as cluster:
-        address = await start_with_newcomer(cluster, member, newcomer)
-        async with Channel(address, ca.client("ann") if case == "uncertified" else None) as channel:
-            with pytest.raises(RpcError, match="made a member"):
-                await UsersClient(channel)("", "Put", key=b"k")
-        assert cluster.running[1].engine.state.machine.revision == 0
-
-
-@pytest.mark.heavy
-async def test_an_uncertified_newcomer_cannot_vouch_for_a_user(tmp_path):
-    login = StreamLogin(Principal(Proof.CERTIFICATE, "root").encode())
-    header = CallHeader(Origin("test", ()), "etcdserverpb.Maintenance/Snapshot", [], "root", "", 0, login)
-    async with (
-        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
-        Channel(await start_with_newcomer(cluster)) as channel,
-    ):
-        await UsersClient(channel).enable()
-        metadata = cluster.running[2].links.transport.introduction()
-        async with Channel(cluster.members[1][0]) as peer:
-            for request, error in (
-                (msgspec.msgpack.encode(header), "user name is empty"),
-                (msgspec.msgpack.encode(replace(header, origin=Origin("other", ()))), "no replica of this cluster"),
-                (b"\xc1", "not decode"),
-            ):
-                with pytest.raises(RpcError, match=error):
-                    await peer.unary(FORWARD, request, metadata=metadata)
-
-
-@pytest.mark.heavy
-@pytest.mark.parametrize("replicas", [1, 3])
-async def test_a_stopping_replica_answers_every_json_put_that_it_applies(tmp_path, monkeypatch, replicas):
-    monkeypatch.setattr("replica.node.replica.STOP_GRACE_S", 60)  # idle connections must not use it up
-    answered = []
-
-    async def write():
-        async with http_client(f"127.0.0.1:{node.client_port}") as http:
-            while True:
-                try:
-                    answered.append((await http.post("/v3/kv/put", json={"key": "aw=="})).json()["header"])
-                except httpx.TransportError:
-                    return
-
-    async with nodes(tmp_path, replicas, etcd__enabled=True) as cluster:
+async def test_without_tls_a_peer_is_identified_by_its_data_directory(tmp_path):
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
-        node = (await cluster.followers() or [await cluster.leader()])[0]
-        writers = asyncio.gather(*(write() for _ in range(8)))
-        await eventually(lambda: len(answered) > 40, "the load")
-        await cluster.stop(node.config.replica)
-        await writers
-        await cluster.start(node.config.replica)
+        for peer, _ in cluster.members.values():
+            async with connect_async(peer) as store:
+                with pytest.raises(PermissionDenied, match="only members"):
+                    await store.put("k", "w")
+
+
+async def test_a_removed_replica_loses_its_open_streams(tmp_path):
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
+        await cluster.start()
         await cluster.ready()
-        async with Channel(f"127.0.0.1:{node.client_port}") as channel:
-            assert (await UsersClient(channel)("", "Range", key=b"k")).kvs[0].version == len(answered)
+        leader, (gone, *_) = await cluster.leader(), await cluster.followers()
+        async with gone.links.transport.channel(leader.config.replica, message_bytes_max=1 << 20) as channel:
+            received = asyncio.Queue()
+            stream = channel.open(
+                wire.method_path(wire.SESSION, "Attach"),
+                QueueReceiver(received),
+                metadata=gone.links.transport.introduction(),
+            )
+            hello = wire.Hello(wire_version=wire.WIRE_VERSION, nonce=b"n" * 16, client="gateway")
+            stream.send(wire.ClientFrame(hello=hello).SerializeToString())
+            assert wire.ServerFrame.FromString(await received.get()).HasField("welcome")
+            await change(leader, remove=gone.config.replica)
+            while isinstance(end := await received.get(), bytes):
+                pass
+            assert end is Status.PERMISSION_DENIED
+
+
+class QueueReceiver:
+    """Puts a stream's messages and its final status into a queue."""
+
+    def __init__(self, received):
+        self.message = received.put_nowait
+
+    def half_closed(self): ...
+    def writable(self): ...
+    def ended(self, status, _details, _trailers, /):
+        self.message(status)
+
+
+async def test_a_follower_is_paced_only_until_it_serves_reads(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.consensus.leader.read_requests.READER_S", 3600)
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        paced = []
+        monkeypatch.setattr(PeerLink, "flush_paced", lambda link, _: (paced.append(link.peer), link.flush()))
+
+        async def put_at(replica):
+            async with Channel(cluster.members[replica.config.replica][1]) as channel:
+                await call(channel, "KV/Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+
+        async def paced_under_load():
+            paced.clear()
+            for _ in range(20):
+                await put_at(await cluster.leader())
+            return set(paced)
+
+        assert await paced_under_load()
+        for follower in await cluster.followers():
+            await put_at(follower)
+        assert await paced_under_load()
+        for follower in await cluster.followers():
+            async with Channel(cluster.members[follower.config.replica][1]) as channel:
+                await call(channel, "KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
+        assert not await paced_under_load()
