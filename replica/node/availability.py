@@ -56,7 +56,7 @@ class Availability:
         self.quorum_has_space = False
         """The other members can continue without this one, so its lack of space is no reason to refuse writes."""
         self.quorum_may_have_space = False
-        """The other members have yet to be asked. Until then a client retries a refused write, and does not fail it."""
+        """The other members have yet to be asked. Until then a gateway retries a refused write for its client."""
         self.leader_refusal: SpaceRefusal | None = None
         """What the leader refuses, if this replica forwards writes to it."""
         self.set(Condition.JOINING)
@@ -109,7 +109,7 @@ class Availability:
             return wire.Code.UNAVAILABLE, problem
         full = self.nearly_full(removing=removing)
         if full is not None and not self.quorum_has_space:
-            return wire.Code.OVERLOADED if self.quorum_may_have_space else wire.Code.STORAGE_FULL, full
+            return wire.Code.OVERLOADED if gateway and self.quorum_may_have_space else wire.Code.STORAGE_FULL, full
         leader = self.leader_refusal
         if leader is None:
             return None
