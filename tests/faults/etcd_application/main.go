@@ -22,7 +22,6 @@ import (
 
 const (
 	warmUpReads  = 6
-	putsPerCheck = 12
 	pollInterval = 10 * time.Millisecond
 )
 
@@ -41,17 +40,18 @@ type worker struct {
 }
 
 var (
-	ctx         = context.Background()
-	ttlSeconds  = flag.Int("ttl", 15, "the leases' time to live, in seconds")
-	timeout     = flag.Duration("timeout", 2*time.Minute, "how long a verification may take")
-	clientCount = flag.Int("clients", 6, "the number of clients")
-	writerCount = flag.Int("writers", 6, "how many of them put")
-	putInterval = flag.Duration("interval", 10*time.Millisecond, "the pause between two puts of a client")
-	needsLeader = flag.Bool("require-leader", false, "every second client asks for a leader in all that it does")
-	ownUsers    = flag.Bool("own-users", false, "append each client's number to the user's name")
-	readsBack   = flag.Bool("read-back", false, "read each put back, with a get or a transaction")
-	failures    = []failure{}
-	failuresMu  sync.Mutex
+	ctx          = context.Background()
+	ttlSeconds   = flag.Int("ttl", 15, "the leases' time to live, in seconds")
+	timeout      = flag.Duration("timeout", 2*time.Minute, "how long a verification may take")
+	putsPerCheck = flag.Int64("puts", 12, "the puts of each client that a verification waits for")
+	clientCount  = flag.Int("clients", 6, "the number of clients")
+	writerCount  = flag.Int("writers", 6, "how many of them put")
+	putInterval  = flag.Duration("interval", 10*time.Millisecond, "the pause between two puts of a client")
+	needsLeader  = flag.Bool("require-leader", false, "every second client asks for a leader in all that it does")
+	ownUsers     = flag.Bool("own-users", false, "append each client's number to the user's name")
+	readsBack    = flag.Bool("read-back", false, "read each put back, with a get or a transaction")
+	failures     = []failure{}
+	failuresMu   sync.Mutex
 )
 
 func must[T any](value T, err error) T {
@@ -159,7 +159,7 @@ func verify(workers []*worker) {
 		before[i] = w.puts.Load()
 	}
 	for i, w := range workers[:*writerCount] {
-		await(&w.puts, before[i]+putsPerCheck)
+		await(&w.puts, before[i]+*putsPerCheck)
 	}
 	marker := must(workers[0].client.Put(ctx, "app/quiet", "value")).Header.Revision
 	for _, w := range workers {
