@@ -15,6 +15,7 @@ from replica.kv.layout import CorruptState
 from replica.node.availability import Condition
 from replica.node.clients import password_checks
 from replica.rpc import Channel, RpcError, Status
+from replica.wire import typed as wire
 from replica.wire.etcd import election_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd_auth import READWRITE, UsersClient
@@ -246,6 +247,42 @@ async def test_status_and_administration_say_what_is_wrong(problem):
         await client("", "Range", key=b"k", serializable=True)
     assert 1 < SCHEDULER.now - began < 4
     assert problem in (await client("", "Status")).errors[0]
+
+
+@simulated
+async def test_a_replacement_serves_logins_and_streams_until_and_after_it_is_a_member():
+    cluster = await start_cluster()
+    lost = cluster.leader
+    await Client(lost).enable()
+    lost.kill()
+    node = cluster.add_node()
+    await eventually(lambda: node.replica and cluster.leader, "the start and the election")
+    client = Client(node)
+    await client("", "Authenticate", name="root", password="secret")
+    await client("root", "LeaseGrant", ID=7, TTL=3)
+    events = await client.watch("root", key=b"k")
+    renewals = client.stream("root", "LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
+    change = wire.ReplaceMemberRequest(
+        add=node.id, remove=lost.id, peer_address=node.peer_address, client_address=node.endpoint, catch_up_s=4
+    )
+
+    async def replace():
+        await asyncio.sleep(6)
+        login = [("authorization", f"Bearer {client.tokens['root']}")]
+        await wire.admin_stub(Channel(cluster.leader.endpoint)).ReplaceMember(change, metadata=login)
+        await asyncio.sleep(3)
+
+    replacing = asyncio.create_task(replace())
+    while not replacing.done():
+        async with asyncio.timeout(1.5):
+            await client("", "Authenticate", name="root", password="secret")
+            revision = (await client("root", "Put", key=b"k")).header.revision
+            assert (await events.next()).events[0].kv.mod_revision == revision
+            assert (await renewals.next()).TTL == 3
+        renewals.send(pb.LeaseKeepAliveRequest(ID=7))
+        await asyncio.sleep(0.1)
+    await replacing
+    assert (node.engine.watches.count, is_forwarding(node)) == (1, False)
 
 
 @simulated
