@@ -121,6 +121,7 @@ nav:
           - reference/configuration.md
           - reference/extras.md
           - reference/stability.md
+          - reference/upgrade-notes.md
       - Store:
           - reference/replicas.md
           - reference/access.md

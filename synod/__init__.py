@@ -15,8 +15,7 @@ when it is first used. The adapters for other libraries are in `synod.lightning`
 """
 
 from importlib import import_module
-
-TYPE_CHECKING = False  # importing `typing` would take longer than all the rest
+from typing import TYPE_CHECKING  # a constant of our own would be quicker, but Jedi would believe it
 
 try:
     from replica import __version__, aliases  # noqa: F401 - an application's own `replica` may have a version too

@@ -195,7 +195,7 @@ def _children_s() -> float:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.micro_data", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.micro.micro_data", description=__doc__)
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--format", choices=["csv", "parquet"], default="csv")
     parser.add_argument("--no-ranges", action="store_true", help="disable range requests")

@@ -187,7 +187,7 @@ def compare_scores(line: dict[str, Any], truth: dict[str, Any]) -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.micro_inspection", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.micro.micro_inspection", description=__doc__)
     parser.add_argument("--ways", default="inspect,all but early,plain,correlation,one product")
     parser.add_argument("--records", type=int, default=30_000)
     parser.add_argument("--units", type=int, default=512)

@@ -289,7 +289,7 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench.micro_rpc")
+    parser = argparse.ArgumentParser(prog="python -m bench.micro.micro_rpc")
     parser.add_argument("--message-bytes", type=int, default=128)
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 64])
     parser.add_argument("--seconds", type=float, default=0.5)
