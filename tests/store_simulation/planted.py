@@ -34,7 +34,7 @@ from replica.node.leader.lease_expiry import LeaseExpiry
 from replica.storage.log import log, wal
 from replica.transport.links import PeerLink
 from synod.metadata.assets.promotion_log import PromotionLog
-from synod.metadata.tracking.upload import uploader
+from synod.metadata.tracking.upload import points
 
 
 class Bug(NamedTuple):
@@ -169,7 +169,7 @@ def broken_link_stays_down():
 
 @_bug("trainings", "Trainings", seconds=1)
 def upload_drops_a_point():
-    @_override(uploader)
+    @_override(points)
     def to_series(original, records, skip):
         return original([replace(each, step=1) if each.step == 2 else each for each in records], skip)
 

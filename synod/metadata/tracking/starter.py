@@ -156,7 +156,7 @@ class RunStarter:
             execution=self._execution,
             machine=spec.machine,
         )
-        owner.flusher.uploader.compare_with(self._predecessor, spec.begin.name)
+        owner.flusher.uploader.run.compare_with(self._predecessor, spec.begin.name)
         tags = dict(spec.begin.tags)
         if spec.begin.fork is not None and spec.begin.fork.fallback_key:
             del tags[KEY_TAG]  # the store decides which of the two keys applies

@@ -62,7 +62,7 @@ class Owner:
         self.heartbeat = heartbeat
         self.flusher = Flusher(backend, self.recorder, heartbeat)
         self.flusher.execution = execution
-        self.flusher.uploader.add_new(self.recorder.log.reader)
+        self.flusher.uploader.cursors.add_new(self.recorder.log.reader)
         self.result = DeclaredResult(self.flusher, begin, self.live_recorder)
         self.pid = os.getpid()
         self.terminated = self.ended = self.pending = False
@@ -274,8 +274,8 @@ class Owner:
             self.close(uploaded=uploaded)
             if uploaded:
                 await self.heartbeat.release()
-        if flusher.uploader.publish_error is not None:
-            raise flusher.uploader.publish_error
+        if flusher.uploader.ending.publish_error is not None:
+            raise flusher.uploader.ending.publish_error
         return artifacts
 
     def close(self, *, uploaded: bool) -> None:

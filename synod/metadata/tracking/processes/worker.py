@@ -303,7 +303,7 @@ async def _follow_resume(flusher: Flusher) -> int:
     """Continue under the run's current fencing token, and return that."""
     uploader = flusher.uploader
     fence = await read_fence(uploader.backend, uploader.header.id)
-    uploader.header = replace(uploader.header, turn=fence)
+    uploader.run.header = replace(uploader.header, turn=fence)
     uploader.move_to(uploader.backend)
     return fence
 

@@ -23,7 +23,8 @@ from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import Cursor
 from synod.metadata.tracking.spooling.spool import logs_in
 from synod.metadata.tracking.upload.handover import recover_attempts
-from synod.metadata.tracking.upload.uploader import Uploader, unless_stalled
+from synod.metadata.tracking.upload.progress import unless_stalled
+from synod.metadata.tracking.upload.uploader import Uploader
 
 R = TypeVar("R")
 
@@ -87,8 +88,8 @@ class Flusher:
                     uploader.backend,
                     uploader.header,
                     self._config.storage_options,
-                    uploader.note_answer,
-                    connected=uploader.connected,
+                    uploader.progress.note_answer,
+                    connected=uploader.run.connected,
                 )
             await uploader.register()
             self._recorder.identify(uploader.header)
@@ -104,10 +105,10 @@ class Flusher:
         return await self._across_restore(self._flush)
 
     async def _flush(self) -> list[Artifact | None]:
-        before = self.uploader.progress_at
+        before = self.uploader.progress.committed_at
         cursor = await self._upload()
         # After a commit, the nearest replica is as recent as this call.
-        execution, outputs = await self.uploader.result(cursor, nearby=self.uploader.progress_at != before)
+        execution, outputs = await self.uploader.result(cursor, nearby=self.uploader.progress.committed_at != before)
         self.execution = execution or self.execution
         return outputs
 
@@ -116,7 +117,7 @@ class Flusher:
         uploader = self.uploader
         try:
             async with self._lock:
-                return await uploader.while_answered(uploader.hide_unsent_points(self._recorder.log), ANSWER_TIMEOUT_S)
+                return await uploader.while_answered(uploader.points.hide_unsent(self._recorder.log), ANSWER_TIMEOUT_S)
         except (SynodError, OSError):
             return False
 
@@ -177,7 +178,7 @@ class Flusher:
     async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
         """Return the result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
         try:
-            return await unless_stalled(work, timeout_s, lambda: self.uploader.progress_at)
+            return await unless_stalled(work, timeout_s, lambda: self.uploader.progress.committed_at)
         except TimeoutError:
             self.unreachable = True
             return None
@@ -223,7 +224,7 @@ class Flusher:
                 await self.uploader.upload(log)
                 if finished and not log.damage:
                     log.remove()
-                    self.uploader.forget(log)
+                    self.uploader.cursors.forget(log)
 
     async def upload_files(self) -> None:
         """Upload the files of this process, and those that its local workers have left behind."""
@@ -243,7 +244,7 @@ class Flusher:
 
     def warn_unreachable(self, error: Exception) -> None:
         """Warn, once, that the run is being spooled."""
-        self.unreachable, self.uploader.connected = True, False
+        self.unreachable, self.uploader.run.connected = True, False
         reason = getattr(error, "reason", str(error)) or f"no answer from {self.uploader.header.url}"
         self._recorder.warn_once(
             "outage",

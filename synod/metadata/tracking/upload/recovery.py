@@ -213,7 +213,7 @@ async def upload_run(
     except SynodError as error:
         run.problems.append(error.reason)
     finally:
-        run.id, run.points = uploader.header.id, uploader.points
+        run.id, run.points = uploader.header.id, uploader.points.count
 
 
 async def _find_deleted_run(backend: Backend, header: Header) -> int:
@@ -258,7 +258,7 @@ async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
     except (SynodError, UploadFailed, OSError) as error:
         run.problems.append(getattr(error, "reason", str(error)))
         return False
-    if log.kind == "owner" and finished and uploader.backfill is None:
+    if log.kind == "owner" and finished and uploader.run.backfill is None:
         # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
         await end_run(uploader.backend, uploader.header.id, FAILED, LEASE_ENDED, fence=uploader.header.turn)
     run.problems += sorted(log.damage)

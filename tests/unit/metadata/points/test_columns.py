@@ -27,7 +27,7 @@ from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.entities import Metric
 from synod.metadata.results import Curve
 from synod.metadata.storage.keys import Keys
-from synod.metadata.tracking.upload.uploader import Uploader
+from synod.metadata.tracking.upload.endings import EndWriter
 from tests.support.rounds import Meter
 from tests.unit.metadata.flaky import Flaky
 
@@ -308,18 +308,18 @@ async def test_summaries_of_more_live_runs_than_the_row_cache_holds_read_only_ne
 
 async def test_a_long_merge_at_the_end_of_a_run_is_no_stalled_upload(md, monkeypatch):
     monkeypatch.setattr(merger, "METRICS_AT_ONCE", 1)
-    fetch_all, end, ended, seen = md.backend.db.fetch_all, Uploader._end, asyncio.Future(), []
+    fetch_all, end, ended, seen = md.backend.db.fetch_all, EndWriter._end, asyncio.Future(), []
 
-    async def note_end(uploader, *arguments):
-        await end(uploader, *arguments)
-        ended.set_result(uploader)
+    async def note_end(writer, *arguments):
+        await end(writer, *arguments)
+        ended.set_result(writer._progress)
 
     async def fetch_after_end(keys, revision):
         if keys and keys[0].startswith(md.keys.summaries):
-            seen.append((await ended).progress_at)
+            seen.append((await ended).committed_at)
         return await fetch_all(keys, revision)
 
-    monkeypatch.setattr(Uploader, "_end", note_end)
+    monkeypatch.setattr(EndWriter, "_end", note_end)
     monkeypatch.setattr(md.backend.db, "fetch_all", fetch_after_end)
     async with md.execution("Train") as run:
         run.log_metrics({"a": 1.0, "b": 2.0, "c": 3.0})

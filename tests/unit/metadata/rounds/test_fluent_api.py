@@ -13,7 +13,7 @@ from synod.metadata import fluent
 from synod.metadata.tracking import connections
 from synod.metadata.tracking.connections import ConnectionCache
 from synod.metadata.tracking.processes.owner import ANSWER_TIMEOUT_S
-from synod.metadata.tracking.upload import uploader
+from synod.metadata.tracking.upload import progress
 from tests import counts
 from tests.support.trainings import wait_until
 
@@ -68,9 +68,9 @@ def test_a_slow_link_is_not_taken_for_an_outage(s, where, monkeypatch, caplog, *
     train(s, where)
     wait = asyncio.wait
     # Time passes only with requests, and the deadline is checked in every iteration of the loop.
-    monkeypatch.setattr(uploader, "now", lambda: getattr(s.meter.cost, unit) * latency_s)
+    monkeypatch.setattr(progress, "now", lambda: getattr(s.meter.cost, unit) * latency_s)
     monkeypatch.setattr(
-        uploader, "asyncio", SimpleNamespace(**vars(asyncio) | {"wait": lambda tasks, **_: wait(tasks, timeout=0)})
+        progress, "asyncio", SimpleNamespace(**vars(asyncio) | {"wait": lambda tasks, **_: wait(tasks, timeout=0)})
     )
     assert train(s, where).version == "2"
     assert "cannot be written" not in caplog.text

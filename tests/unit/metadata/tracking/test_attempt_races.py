@@ -16,8 +16,8 @@ from synod.metadata.lifecycle.records import Attempt, Header, Launch
 from synod.metadata.metrics.truncation import PointTruncator
 from synod.metadata.model import now_ms
 from synod.metadata.tracking.processes import owner
+from synod.metadata.tracking.upload.points import PointWriter
 from synod.metadata.tracking.upload.recovery import spooled_runs
-from synod.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
 
 from .test_attempts import by_attempt, log_steps, pairs, read_state
@@ -44,7 +44,7 @@ def offline(job, monkeypatch, tmp_path):
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)])
 async def test_every_node_can_sync_at_the_same_time(job, offline, monkeypatch, order):
     spools = [await asyncio.to_thread(offline, value) for value in range(3)]
-    upload_points, others = Uploader._upload_points, []
+    upload_points, others = PointWriter.upload, []
 
     async def race(*arguments):
         if not others:
@@ -52,7 +52,7 @@ async def test_every_node_can_sync_at_the_same_time(job, offline, monkeypatch, o
             await asyncio.wait(others, timeout=2)  # they finish only if nothing makes them wait
         await upload_points(*arguments)
 
-    monkeypatch.setattr(Uploader, "_upload_points", race)
+    monkeypatch.setattr(PointWriter, "upload", race)
     async with synod.connect_async("memory:") as store:
         assert [await job.upload(store, [spools[order[0]]]), *await asyncio.gather(*others)] == [[]] * 3
         curves, _ = await read_state(job, store)

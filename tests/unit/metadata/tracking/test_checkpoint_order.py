@@ -16,7 +16,7 @@ from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.mlflow.store import MlflowStore
 from synod.metadata.model import now_ms
 from synod.metadata.tracking import recorder
-from synod.metadata.tracking.upload import flusher, late_models, uploader
+from synod.metadata.tracking.upload import flusher, late_models, logged_files
 from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from synod.metadata.transfer.exporter import export
 from synod.metadata.transfer.importer import import_records
@@ -376,7 +376,7 @@ def test_a_slow_rank_does_not_supersede_the_shards_of_a_fast_one(job):  # noqa: 
 @pytest.fixture
 def slow_upload(tmp_path, monkeypatch):
     """Logs a model in the background under a skewed clock. Returns a function that lets its long upload finish."""
-    gates, store_files = {}, uploader.store_files
+    gates, store_files = {}, logged_files.store_files
 
     def store_when_released(record, *args, **options):
         if gate := gates.get(record.properties["label"]):
@@ -397,7 +397,7 @@ def slow_upload(tmp_path, monkeypatch):
 
         return finish
 
-    monkeypatch.setattr(uploader, "store_files", store_when_released)
+    monkeypatch.setattr(logged_files, "store_files", store_when_released)
     monkeypatch.setattr(flusher, "REVISION_TIMEOUT_S", TIMEOUT_S)
     yield begin
     for gate in gates.values():
