@@ -224,7 +224,7 @@ model: $(VENV)/.stamp-dev ## random steps through all entry points of the metada
 
 .PHONY: laws
 laws: $(VENV)/.stamp-dev ## try each law of tracking on fresh examples (EXAMPLES=2000)
-	@LAW_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest --tmpfs -n $(JOBS) tests/laws/test_laws.py tests/laws/test_survivors.py $(PYTEST_ARGS)
+	@LAW_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest --tmpfs -n $(JOBS) -k "not planted" tests/laws/test_laws.py tests/laws/test_survivors.py $(PYTEST_ARGS)
 
 .PHONY: fuzz
 fuzz: $(VENV)/.stamp-dev ## malformed and random input for the gRPC engine, and on every port of running replicas (FUZZ_ARGS="--inputs 100000")

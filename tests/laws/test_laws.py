@@ -7,15 +7,21 @@ import os
 from dataclasses import replace
 
 import hypothesis
+import msgspec
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from synod.metadata.attempts.starter import AttemptStarter
+from synod.metadata.metrics.archive import PointArchive
 from synod.metadata.mlflow import MlflowStore
+from synod.metadata.tracking.upload.backfill import Backfill
+from synod.metadata.transfer.resumed_runs import ResumedRunLoader
 from tests.laws.events import Continue, Detach, Evaluate, Maintain, Move, Promote, Sync, play, spooled_processes
 from tests.laws.frameworks import TRAINERS
 from tests.laws.jobs import HOSTS, Job, Launch, jobs, pick
 from tests.laws.world import new_world
+from tests.model.planted import PlantedBug
 from tests.model.rules.declaration import one_of
 from tests.support.sweeps import sweep
 
@@ -219,3 +225,40 @@ def test_a_restore_undoes_a_deletion(tmp_path, *, events, kind, position, collec
         assert md.restore(backup, **selection).problems == []
         assert describe() == before
         assert store.faults() == []
+
+
+def _do_nothing(*_):
+    return None
+
+
+def _overwrite_later_parameters(original, self, *arguments):
+    return original(msgspec.structs.replace(self, params=set()), *arguments)
+
+
+def _trust_the_clock(original, self, *arguments, **options):
+    original(self, *arguments, **options | {"connected": False})
+
+
+ORDER = test_the_order_and_the_number_of_syncs_change_no_curve_and_no_alias
+PLANTED = {
+    "archive": (test_acknowledged_points_and_parameters_stay_readable, PointArchive, "add", _do_nothing),
+    "late-parameters": (ORDER, Backfill, "write", _overwrite_later_parameters),
+    "late-media": (ORDER, Backfill, "hides", _do_nothing),
+    "clock": (
+        test_clocks_change_nothing_that_was_logged_while_connected,
+        AttemptStarter,
+        "__init__",
+        _trust_the_clock,
+    ),
+    "restored-attempts": (test_a_restore_undoes_a_deletion, ResumedRunLoader, "add", _do_nothing),
+}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_law_finds_a_planted_bug(tmp_path, monkeypatch, name):
+    test, owner, method, override = PLANTED[name]
+    until_found = hypothesis.settings(law, max_examples=500, phases=["explicit", "generate"])
+    monkeypatch.setattr(test, "_hypothesis_internal_use_settings", until_found)
+    with PlantedBug(owner, method, override, "", "").patch(), pytest.raises(AssertionError, match="=="):
+        test(tmp_path)

@@ -17,14 +17,12 @@ from synod.metadata.attempts import media
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.artifacts.media import MediaEncoder
 from synod.metadata.tracking.upload.recovery import spooled_runs
-from tests.unit.metadata.tracking import test_file_uploads, test_requeue
-from tests.unit.metadata.tracking.test_file_uploads import sync
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED
+from tests.unit.metadata.tracking.test_file_uploads import md, storage, sync
+from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store
 
 pytestmark = pytest.mark.heavy
 
-md, storage = test_file_uploads.md, test_file_uploads.storage
-job, local_store = test_requeue.job, test_requeue.local_store
+__all__ = ["job", "local_store", "md", "storage"]
 
 PIXELS = np.arange(0, 240, 8, dtype="uint8").reshape(2, 5, 3)
 
