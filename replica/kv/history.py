@@ -103,7 +103,16 @@ _ABSENT: Final[Version] = (0, 0, 0, 0, b"")
 
 
 class History:
-    """All versions of all keys between ``compacted`` and ``revision``."""
+    """All versions of all keys between ``compacted`` and ``revision``.
+
+    A plain put passes through four places, and any other write starts at the third:
+
+        _queued  ->  _plain  ->  the key's list in _cache  ->  the store
+        by revision  by key      as a version                  as a record
+
+    Invariant: of two writes of one key, the newer is never further along. So `_queued` is emptied before a key is
+    looked up, and a key's plain puts become versions before another version is added to its list.
+    """
 
     def __init__(self, store: Store, leases: Leases) -> None:
         """``leases`` is updated as keys are attached to and detached from leases."""
@@ -128,8 +137,9 @@ class History:
         """A write of many keys is under way: leases do not match the keys until it has finished."""
         self.origin = origin
         """The start of the history, if the store was restored or recovered from quorum loss."""
+        # Each list is in the order of revisions. Its first version needs no write, and all later ones do.
         self._cache: dict[bytes, list[CachedVersion]] = {}
-        # Keys with pending versions or plain puts, and their lists.
+        # Keys with pending versions or plain puts. Invariant: `_pending[key] is _cache[key]`, so none is evicted.
         self._pending: dict[bytes, list[CachedVersion]] = {}
         # Each of these keys is pending and has no lease.
         self._plain = PutsByKey(self._before_plain_puts)

@@ -25,7 +25,16 @@ CHUNKS_MAX: Final = 4
 
 
 class Progress:
-    """The leader's replication state for one follower."""
+    """The leader's replication state for one follower, which is in one of two modes.
+
+    While *probing*, the leader does not know where the logs agree. It repeats one append at `next`, and moves that back
+    after each mismatch. A follower that needs a snapshot waits in this mode too. The first accepted append starts
+    *replicating*: `next` then advances with each send, without waiting for replies, until a mismatch.
+
+    Invariants: `match` never falls and never exceeds the leader's last index. While replicating,
+    ``match < next <= last + 1``, and the entries between the two are in flight or lost. Only `match` and `voting`
+    decide a commit, so a wrong `next` costs time but not safety.
+    """
 
     __slots__ = ("match", "next", "probing", "voting", "moved_at", "sent_at", "chunks")
 
@@ -36,12 +45,13 @@ class Progress:
         """nextIndex: the next index to send or, while probing, the one being sent."""
         self.probing = True
         self.voting = True
+        """Whether `match` counts towards a quorum, as the follower's latest reply says."""
         self.moved_at = now
         """The time of the last progress or retransmission."""
         self.sent_at = now
         """The time of the last append. Its reply also reveals the loss of any earlier one."""
         self.chunks: deque[int] = deque()
-        """The last index of each unacknowledged chunk."""
+        """The last index of each unacknowledged chunk, ascending. There are at most `CHUNKS_MAX`."""
 
 
 class Replication:

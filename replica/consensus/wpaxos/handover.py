@@ -24,12 +24,21 @@ from .stealing import ObjectStealer
 
 
 class _CopyProgress(msgspec.Struct, eq=False):
-    """Progress of copying one member's state."""
+    """Progress of copying one member's state: first its accepted values, page by page, then its delivered state.
+
+    The order matters. A value that the member delivers during the copy drops out of its later pages. The last page
+    therefore says how far the member had delivered by then, and catch-up must get that far.
+
+    Invariant: each value up to `after` that the member had accepted when its page was read has been merged into the
+    local log, or was delivered there and comes with catch-up.
+    """
 
     after: tuple[str, int] = ("", 0)
     """The accepted values up to this object and position have been copied."""
     ends: bool = False
+    """The last page has arrived. Only then are the next two fields set."""
     incarnation: int = 0
+    """The member's process that sent it. A restart numbers its changes anew, so the copy then starts over."""
     sequence: int = 0
     """The change of the member's ``incarnation`` that catch-up must reach."""
 
@@ -54,6 +63,9 @@ class ObjectHandover(HandoverState):
         self._stealer = stealer
         self._catchup = catchup
         self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
+        """By source, and by whether that was frozen. Only a frozen member accepts nothing behind the pages already
+        read, so only such a copy is complete. An earlier one merely leaves less to do during the pause.
+        """
         self.handover = StateHandover(state, configuration, self, quorums_of, pause_s=state.options.retransmit_s)
 
     def freeze(self) -> bool:

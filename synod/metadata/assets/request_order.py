@@ -1,5 +1,9 @@
 """Keeps a request that has waited for a copy from overwriting one that arrived after it.
 
+For example, a promotion of version 3 arrives at revision 10, and waits while its files are copied. A promotion of
+version 2 commits at revision 12. When the first is ready, it finds 12 in the alias's stamp and fails. Without that,
+the alias would end at version 3, although version 2 was asked for last.
+
 Requests are ordered by revisions, so no clock decides. One that waits has the revision of its `Arrival`, and any other
 that of its commit. Each change records that revision in a *stamp* of what the caller has named: the alias, or the
 version and its new stage. A call that changes nothing does so too, since promoting the current version again is how a
@@ -23,7 +27,12 @@ from synod.metadata.storage.transaction import TransactionBuilder
 
 
 class RequestOrder:
-    """Checks and writes the stamps of a store that has a `ProtectionPolicy`. Methods raise `Superseded`."""
+    """Checks and writes the stamps of a store that has a `ProtectionPolicy`. Methods raise `Superseded`.
+
+    Invariant: the revision in a stamp never falls, and is that of the latest request that has committed for its alias
+    or stage. A request that has not waited (``arrival.revision`` is 0) is the latest by definition, so it reads no
+    stamp. One that has waited reads the stamp in its transaction, so a concurrent request makes it check again.
+    """
 
     def __init__(self, db: Database, aliases: AliasStore) -> None:
         self._db, self._aliases = db, aliases

@@ -55,7 +55,9 @@ class Journal:
     def __init__(self, stored_parts: Iterable[bytes] = ()) -> None:
         self.parts = list(map(_decode_part, stored_parts))
         self._last_bytes = BLOCK_BYTES
+        """The size of the last part. It starts as full, so that the first addition opens a part."""
         self._edits: dict[str, list[tuple[bytes, bytes]]] = defaultdict(list)
+        """The edits of the stored parts, by metric. A journal is either built or read: `edit` adds nothing here."""
         for part in self.parts:
             for name, removed, wanted in part.edits:
                 self._edits[name].append((removed, wanted))
@@ -117,7 +119,18 @@ def missing_points(wanted: Iterable[Point], stored: Iterable[Point]) -> list[Poi
 
 
 class JournalWriter:
-    """Commits and applies journals."""
+    """Commits and applies journals.
+
+    The marker is the only state:
+
+        marker            the run's curves and archive are
+        absent or empty   what is stored; staged parts mean nothing
+        a journal's name  what is stored, with that journal applied
+
+    Invariant: the second line gives the same result however much of the journal has reached the store, because each
+    step is idempotent. So `_apply` may stop anywhere, and another client starts it again from the top. The marker is
+    set together with the last part, and emptied only after the last edit.
+    """
 
     def __init__(self, db: Database, series: SeriesReader, appender: Appender, truncator: PointTruncator) -> None:
         self._db, self._keys = db, db.keys

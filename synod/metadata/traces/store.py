@@ -60,7 +60,18 @@ async def find_roots(db: Database, artifacts: str | os.PathLike[str] | None = No
 
 
 class TraceStore:
-    """The traces of one metadata store, with their files in ``roots``. Use it on one event loop."""
+    """The traces of one metadata store, with their files in ``roots``. Use it on one event loop.
+
+    Invariant: every span file that a trace's current record names exists. Files and records share no transaction, so
+    the order of steps keeps it:
+
+    - A file is written before the commit that names it, and is never changed.
+    - A file is removed only after the commit that drops it, or if its commit has certainly failed. After a request
+      without an answer it stays, and so does a dropped one while a backup may read it.
+
+    A crash can therefore leave a file that no record names, which garbage collection finds. A reader with an outdated
+    record can miss a file, and then reads the record again.
+    """
 
     def __init__(
         self, backend: Backend, roots: Sequence[str], storage_options: Mapping[str, Any] | None = None

@@ -29,13 +29,24 @@ class FinalMetrics(dict[str, Any]):
 
 
 class SavedVersions:
-    """The saves of one process. Thread-safe."""
+    """The saves of one process. Thread-safe.
+
+    In a loop that saves a model and then logs its validation loss, `add` notes a version that lacks the loss. `match`
+    then names that version in the record of the point, and the upload gives it the value.
+
+    Invariant: the lock puts all saves and all calls of ``log`` into one order, and every series sees them in that
+    order. What follows from it leaves only in the returned values, which go into the spool. A later upload by another
+    process thus gives each version the same values, without any of this state.
+    """
 
     def __init__(self, warn_once: Callable[[str, str], None]) -> None:
         self._warn_once = warn_once
         self._warnings: list[tuple[str, str]] = []
+        """Topics and texts that were found under the lock, and are logged after it."""
         self.calls = CallOrder()
+        """The order and the steps of the calls of ``log``, which all series share."""
         self._saves = 0
+        """The saves of all models so far. It places a call between two saves."""
         self._models: dict[str, tuple[VersionSeries, KeepBestCheck]] = {}
         self._lock = threading.RLock()  # a signal handler may log
         self.decides_retention = False
