@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 import synod
+from replica.kv.operations import GrantLease
 from replica.rpc import RpcError
 from replica.transport import state_comparison
 
@@ -197,3 +198,27 @@ async def test_a_follower_holds_its_clients_writes_for_its_slow_disk():
     assert scheduler.inbox.commands
     await cluster.connect([cluster.leader], region="elsewhere").put("other", b"its sync ends the hold")
     await put
+
+
+@simulated
+async def test_a_client_finds_its_nearest_replica_even_if_that_is_over_a_second_away():
+    cluster = await start_cluster(protocol="n2paxos")
+    await until_followers_write(cluster)
+    nearest, here = cluster.followers[-1], SCHEDULER.process.machine
+    for node in cluster.members:
+        NETWORK.route(here, node.machine).delay_s = 1.2 if node is nearest else 3
+    store = cluster.connect([cluster.leader], stall_s=20, timeout_s=60)
+    await store.put("key", b"value")
+    await eventually(lambda: store._main.engine.replica == nearest.id, "the client has moved", timeout_s=120)
+
+
+@simulated
+async def test_a_follower_waits_for_the_leaders_ttl_as_long_as_its_link_needs():
+    cluster = await start_cluster(
+        protocol="n2paxos", options="heartbeat_s=1,election_timeout_min_s=4,election_timeout_max_s=8", delay_s=0.6
+    )
+    await until_followers_write(cluster)
+    store = cluster.connect([cluster.followers[-1]], region="elsewhere", stall_s=20, timeout_s=60)
+    lease = (await store.execute(GrantLease(600_000))).lease
+    cluster.leader.engine.duties.expiry.remaining_ms = lambda _lease, _ttl_ms: 1234
+    assert (await store.describe_lease(lease)).remaining_ms == 1234

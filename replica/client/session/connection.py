@@ -178,7 +178,7 @@ class Connection:
         """The engine's response count when the stream opened; None once the stream has delivered a response."""
         self._closing = False
         self._endpoint = ""
-        self._nearest = NearestReplica(port, self._status_of, self._switch_to_nearer)
+        self._nearest = NearestReplica(port, self._status_of, self._switch_to_nearer, stall_s)
         self._measuring: asyncio.Task[None] | None = None
         self._probing: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None

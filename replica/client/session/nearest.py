@@ -19,7 +19,9 @@ from replica.wire.typed import StatusReply
 logger = logging.getLogger("replica.client")
 
 MEASURE_TIMEOUT_S: Final = 1.0
-"""Timeout of a round-trip measurement; a slower replica is not considered."""
+"""Timeout of the first measurement, so that a silent replica does not delay a move. A replica that misses it is polled,
+and measured again with the connection's own timeout once it answers.
+"""
 
 NEARER_SHARE: Final = 0.7
 """Switch to another replica if its round trip is at most this fraction of the current one's."""
@@ -39,13 +41,18 @@ class NearestReplica:
     """The search of one connection. Each stream runs one of the two ``seek`` methods, until it ends."""
 
     def __init__(
-        self, port: Port, status_of: Callable[[str], Awaitable[StatusReply | None]], switch: Callable[[str], bool]
+        self,
+        port: Port,
+        status_of: Callable[[str], Awaitable[StatusReply | None]],
+        switch: Callable[[str], bool],
+        stall_s: float = MEASURE_TIMEOUT_S,
     ) -> None:
         """``status_of`` returns None for a silent or foreign replica, and ``switch`` False if it is not safe now."""
         self._loop = asyncio.get_running_loop()
         self._port = port
         self._status_of = status_of
         self._switch = switch
+        self._stall_s = stall_s
         self._round_trips_s: dict[str, float] = {}
         self._interval_s = POLL_INTERVAL_FIRST_S
         self._poll_at = -inf
@@ -60,10 +67,10 @@ class NearestReplica:
         """Move from ``current`` to a clearly nearer endpoint. Return once all are known not to be."""
         others = [each for each in endpoints if each != current]
         if not self._round_trips_s:
-            await self._compare(current, others)
+            await self._compare(current, others, MEASURE_TIMEOUT_S)
         while candidates := [each for each in others if self._may_be_nearer(each, current)]:
             if ready := await self._poll(candidates):
-                await self._compare(current, ready)
+                await self._compare(current, ready, self._stall_s)
 
     def _may_be_nearer(self, endpoint: str, current: str) -> bool:
         seconds = self._round_trips_s.get(endpoint, inf)
@@ -79,9 +86,10 @@ class NearestReplica:
         self._poll_at = self._loop.time()
         return [each for each, status in zip(endpoints, statuses, strict=True) if status is not None and status.ready]
 
-    async def _compare(self, current: str, others: Sequence[str]) -> None:
+    async def _compare(self, current: str, others: Sequence[str], timeout_s: float) -> None:
         endpoints, seconds = [current, *others], self._round_trips_s
-        seconds.update(zip(endpoints, await asyncio.gather(*map(self._round_trip, endpoints)), strict=True))
+        measured = await asyncio.gather(*(self._round_trip(each, timeout_s) for each in endpoints))
+        seconds.update(zip(endpoints, measured, strict=True))
         logger.debug("round trips: %s", seconds)
         nearest = min(endpoints, key=seconds.__getitem__)
         if seconds[nearest] < NEARER_SHARE * seconds[current]:
@@ -93,13 +101,13 @@ class NearestReplica:
                 return
             await asyncio.sleep(SWITCH_RETRY_S)
 
-    async def _round_trip(self, endpoint: str) -> float:
+    async def _round_trip(self, endpoint: str, timeout_s: float) -> float:
         """Return the shorter of two round trips in seconds; infinite if the replica does not respond."""
         best = inf
         for _ in range(2):
             began = self._loop.time()
             try:
-                async with asyncio.timeout(MEASURE_TIMEOUT_S):
+                async with asyncio.timeout(timeout_s):
                     await self._port.status(endpoint)
             except (StreamLost, TimeoutError):
                 continue

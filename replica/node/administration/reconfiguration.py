@@ -20,6 +20,7 @@ from replica.consensus.membership import UnsafeChangeError
 from replica.kv.features import LEVEL_3
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
+from replica.node.errors import NotAMember
 from replica.node.peers.learners import wait_until_caught_up
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.rpc import RpcError, Status
@@ -164,11 +165,22 @@ class Reconfigurer:
             raise _rejection_error(engine, refusals[0], rejected)
         current = self._durable_configuration()
         if current.epoch < following.epoch:
+            if self._has_removed_itself(current, following):
+                return following.epoch
             raise RpcError(Status.UNAVAILABLE, f"{engine.availability.reason}; the change may still take effect")
         wanted = (following.members, following.protocol, following.options)
         if (current.members, current.protocol, current.options) != wanted:
             raise RpcError(Status.ABORTED, _SUPERSEDED)
         return current.epoch
+
+    def _has_removed_itself(self, current: Configuration, following: Configuration) -> bool:
+        """Return True if ``following`` only removes this replica, and a peer has said that it is no longer a member.
+
+        Without a single leader, the peers may enter the next epoch before the proposer has learned of the decision.
+        """
+        engine = self._engine
+        is_removed = engine.failed.done() and isinstance(engine.failed.result(), NotAMember)
+        return is_removed and set(following.replicas) == set(current.replicas) - {engine.config.replica}
 
     def _durable_configuration(self) -> Configuration:
         """Return the stored configuration. Unlike the driver's, it also advances on a removed replica."""

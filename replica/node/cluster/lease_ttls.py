@@ -21,6 +21,9 @@ from .links import PeerLinks
 TIMEOUT_S: Final = 2.0
 """This is shorter than the time after which a client leaves a silent replica by default."""
 
+ROUND_TRIPS_MAX: Final = 10
+"""On a slow link the wait is this many round trips: two requests in a row, each with the handshakes of TCP and TLS."""
+
 _MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
@@ -57,18 +60,22 @@ class LeaseTtls:
         for each in described:
             batch.renewals[each.lease] = max(each.renewal, batch.renewals.get(each.lease, 0))
         with suppress(Unanswered, TimeoutError, OSError, ValueError, *_MALFORMED):
-            async with asyncio.timeout(TIMEOUT_S), self._sending:
+            async with asyncio.timeout(self._timeout_s()), self._sending:
                 if batch is self._unsent:
                     self._unsent = _Batch()
                     batch.remaining_ms = await self._request(batch.renewals)
         return [_with_ttls(result, batch.remaining_ms) for result in results]
+
+    def _timeout_s(self) -> float:
+        leader = self._links.transport.peers().get(self._engine.driver.status().leader or 0)
+        return max(TIMEOUT_S, ROUND_TRIPS_MAX * (leader.round_trip_s or 0)) if leader else TIMEOUT_S
 
     async def _request(self, renewals: dict[int, int]) -> dict[int, int | None]:
         leader = self._engine.driver.status().leader
         if leader is None or leader == self._engine.config.replica:
             return {}
         request = msgspec.msgpack.encode(TtlRequest(renewals))
-        reply = await self._links.transport.ask(leader, request, timeout_s=TIMEOUT_S)
+        reply = await self._links.transport.ask(leader, request, timeout_s=self._timeout_s())
         return msgspec.msgpack.decode(reply, type=dict[int, int | None])
 
     async def handle_request(self, request: TtlRequest) -> bytes:
