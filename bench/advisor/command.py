@@ -38,6 +38,7 @@ from deploy.emulation.topology import (
     load_topology,
 )
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 from .candidates import Candidate
 from .deployment import procedures
@@ -242,7 +243,8 @@ def _describe_runs(runs: Sequence[RunResult]) -> Iterator[str]:
     networks = [run.network for run in runs if run.network is not None]
     if networks:
         why = f" ({networks[0].fallback})" if networks[0].fallback else ""
-        yield f"{len(runs)} runs with the {runs[0].deployment.driver} driver; shaping: {networks[0].method}{why}."
+        count = counted(len(runs), "run")
+        yield f"{count} with the {runs[0].deployment.driver} driver; shaping: {networks[0].method}{why}."
         if networks[0].message_loss:
             yield f"Warning: {networks[0].message_loss} (in `synod bench run`)."
     if deviating := sum(not network.as_declared for network in networks):

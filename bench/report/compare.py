@@ -140,7 +140,7 @@ def _shaping_differs(one: Network, other: Network) -> bool:
 
 
 def _load_differences(one: RunResult, other: RunResult) -> list[str]:
-    load, other_load = (msgspec.to_builtins(Load()) | run.load for run in (one, other))
+    load, other_load = (Load().settings() | run.load for run in (one, other))
     if load["loop"] != other_load["loop"]:
         return [f"loop: {load['loop']} vs {other_load['loop']}"]
     fields = ["processes", "request"]

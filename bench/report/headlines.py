@@ -18,6 +18,7 @@ from bench.report.standings import Entry, Standings, rank_points
 from bench.report.target_names import SIMULATED, explain_symbols
 from bench.report.views import BACKGROUND_CORES_MIN, LOAD_AXES, ExperimentView, PointView
 from bench.results import Manifest, Scalar
+from replica.text.plurals import counted
 
 TITLE_TARGETS_MAX: Final = 5
 NAMED_TARGETS_MAX: Final = 3
@@ -64,9 +65,8 @@ def describe_noise(views: Sequence[ExperimentView]) -> str:
     busy = sum(run.cores_of_others >= BACKGROUND_CORES_MIN for run in runs)
     if not busy:
         return ""
-    return (
-        f"Other programs kept the machine busy in {busy} of {len(runs)} runs, so the ranking may differ on an idle one."
-    )
+    total = counted(len(runs), "run")
+    return f"Other programs kept the machine busy in {busy} of {total}, so the ranking may differ on an idle one."
 
 
 def describe_caveats(views: Sequence[ExperimentView]) -> list[str]:

@@ -30,6 +30,7 @@ from bench.results.blocks import find_drift
 from bench.results.estimates import ratio_of_means
 from bench.results.weighting import mixture, supports, weigh, weighted_latencies
 from bench.workloads.config import WRITING
+from replica.text.plurals import counted
 
 Mark: TypeAlias = Literal["checked", "violation", "unknown", "not applicable", "failed"]
 """A point's verdict."""
@@ -363,7 +364,7 @@ class PointView(msgspec.Struct, kw_only=True):
             f"background load {others:.1f} cores": self.on_busy_machine,
             "not durable": self.deployment.durability == "none",
             "stale reads": self.deployment.consistency == "stale",
-            f"{len(self.runs) - len(runs)} of {len(self.runs)} runs failed": len(runs) < len(self.runs),
+            f"{len(self.runs) - len(runs)} of {counted(len(self.runs), 'run')} failed": len(runs) < len(self.runs),
         }
         return [text for text, applies in caveats.items() if applies]
 

@@ -39,6 +39,7 @@ from deploy.configuration.hosts import HostsError, load_hosts, regions_of
 from deploy.emulation.topology import TopologyError, load_topology
 from replica.consensus.interface import LEADER_REGION
 from replica.extras import require
+from replica.text.plurals import counted
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -401,7 +402,9 @@ def _check_request(plan: Plan) -> None:
     if plan.experiment.faults or shape.topology or shape.runtime != "process" or shape.consistency != "linearizable":
         raise SuiteError("load.request: needs local processes and linearizable reads, without faults or a topology")
     if plan.load.request == "page" and plan.workload.scans.length > plan.workload.keys:
-        raise SuiteError(f"workload.scans.length: a page cannot be longer than the {plan.workload.keys} keys")
+        raise SuiteError(
+            f"workload.scans.length: a page cannot be longer than the {counted(plan.workload.keys, 'key')}"
+        )
 
 
 def _check_calls(plan: Plan) -> None:

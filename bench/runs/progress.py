@@ -12,6 +12,7 @@ from bench.output import literal_text
 from bench.results import RunResult
 from bench.runs.planning import Plan, expected_s
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 SHOWN_LOG_LINES: Final = 3
 """Of each replica of a failed run. The run's result file has more."""
@@ -79,7 +80,7 @@ class ProgressDisplay:
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
         already = f", {done} of them already done" if done else ""
-        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go")
+        self.message(f"{counted(len(plans), 'run')}{already}; about {left // 60:.0f} min {left % 60:.0f} s to go")
 
     def started(self, what: str) -> None:
         self._progress.update(self._runs, description=printable(what))

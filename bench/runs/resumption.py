@@ -13,6 +13,7 @@ from bench.results import ResultsError, ResultSet, read_results
 from bench.runs.inputs import changed_inputs, describe_changed_modules, describe_inputs, input_digests_by_run
 from bench.runs.planning import Plan, plan_suite
 from bench.suites.config import Suite, SuiteError
+from replica.text.plurals import counted
 
 DIFFERENCES_SHOWN: Final = 3
 
@@ -25,7 +26,9 @@ def find_unfinished(suite: Suite, directories: Iterable[Path], say: Callable[[st
             _require_same_suite(stored, suite)
         except (ResultsError, SuiteError):
             continue
-        if stored.complete and not any(run.failure for run in stored.runs):
+        if stored.complete:
+            if failed := sum(run.failure is not None for run in stored.runs):
+                say(f"{directory} is finished: starting again. --into retries its {counted(failed, 'failed run')}")
             return None
         plans = plan_suite(suite).plans
         try:
@@ -76,7 +79,7 @@ def _comparable(configuration: dict[str, Any]) -> object:
 
     Fields that were added since it was stored get their defaults. Titles are dropped: releases may word them
     differently. So is the setting that the gateway target of 0.3.0 added to the stored suite, and
-    ``history.explicit``, which 0.7.0 and earlier did not record.
+    ``history.explicit`` and ``load.explicit_rate``, which earlier releases did not record.
     """
     try:
         suite = msgspec.convert(configuration, Suite)
@@ -90,6 +93,7 @@ def _comparable(configuration: dict[str, Any]) -> object:
                 e.cluster, node=dict(item for item in e.cluster.node.items() if item != ("etcd", {"enabled": True}))
             ),
             history=replace(e.history, explicit=False),
+            load=replace(e.load, explicit_rate=False),
             sweep=e.sweep and replace(e.sweep, title=""),
             faults=[{name: value for name, value in fault.items() if value} for fault in e.faults],
         )

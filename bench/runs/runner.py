@@ -174,8 +174,8 @@ def _load_warnings(plans: list[Plan]) -> list[str]:
         name, keys = plan.experiment.name, plan.workload.distribution
         if plan.load.loop == "open" and not plan.workload.calls and plan.load.in_flight != Load().in_flight:
             result.append(f"{name}: in_flight has no effect with a rate: an open loop does not wait for responses")
-        # An omitted rate is the default's own object, so this also finds a given rate that equals the default.
-        has_rate = plan.experiment.load.rate is not Load().rate or plan.point.axis == "load.rate"
+        load = plan.experiment.load
+        has_rate = load.explicit_rate or load.rate != Load().rate or plan.point.axis == "load.rate"
         if plan.load.loop == "closed" and plan.point.axis != "load.loop":
             ignored = ["rate"] * has_rate + ["arrivals"] * (plan.load.arrivals != Load().arrivals)
             result += [f'{name}: {field} has no effect in a closed loop: set load.loop = "open"' for field in ignored]
@@ -445,7 +445,7 @@ class _SuiteRunner:
             seed=plan.seed,
             started=results.timestamp(),
             workload=msgspec.to_builtins(plan.workload),
-            load=msgspec.to_builtins(plan.load),
+            load=plan.load.settings(),
             regions=[region for region in plan.regions if region],
             inputs=self._inputs[plan.id],
         )

@@ -60,10 +60,18 @@ SECONDS_MAX: Final = 86_400.0
 
 REPLICAS_MAX: Final = 99
 
-# msgspec does not report which fields were given. These defaults are built at run time, so that no caller's value is
-# the same object, and `HistoryOptions` can tell an omitted field from an equal value by identity.
-_DEFAULT_FRACTION: Final = float("0.02")
-_DEFAULT_OPERATIONS_MAX: Final = int("20_000")
+
+class _OmittedFloat(float):
+    """The default of a field whose omission matters, since msgspec does not report which fields were given."""
+
+
+class _OmittedInt(int):
+    """Like `_OmittedFloat`."""
+
+
+_DEFAULT_RATE: Final = _OmittedFloat(1000)
+_DEFAULT_FRACTION: Final = _OmittedFloat(0.02)
+_DEFAULT_OPERATIONS_MAX: Final = _OmittedInt(20_000)
 
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]
 
@@ -94,7 +102,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """``closed`` keeps ``in_flight`` operations outstanding; ``open`` sends at ``rate`` regardless of responses."""
     in_flight: int = 64
     """Outstanding operations of a closed loop. An open loop has at most 4096. For a metadata mix: the users."""
-    rate: float = 1000.0
+    rate: float = _DEFAULT_RATE
     """Offered load of an open loop, in operations per second."""
     arrivals: Literal["poisson", "constant"] = "poisson"
     """Arrival process of an open loop."""
@@ -127,6 +135,19 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Relative numbers of clients by region, which need not have a replica; equal by default. They divide the load, and
     weight every overall latency. Excludes ``regions``.
     """
+    explicit_rate: bool | None = None
+    """Whether ``rate`` was given, even at its default value. It is filled in if omitted, and only decides a warning."""
+
+    def __post_init__(self) -> None:
+        is_omitted = isinstance(self.rate, _OmittedFloat)
+        if is_omitted:
+            msgspec.structs.force_setattr(self, "rate", float(self.rate))
+        if self.explicit_rate is None:
+            msgspec.structs.force_setattr(self, "explicit_rate", not is_omitted)
+
+    def settings(self) -> dict[str, Any]:
+        """Return the fields that shape the load, as a run's result records them."""
+        return {name: value for name, value in msgspec.to_builtins(self).items() if name != "explicit_rate"}
 
 
 class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -214,8 +235,11 @@ class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     def __post_init__(self) -> None:
         if self.explicit is None:
-            is_given = self.fraction is not _DEFAULT_FRACTION or self.operations_max is not _DEFAULT_OPERATIONS_MAX
-            msgspec.structs.force_setattr(self, "explicit", is_given)
+            is_omitted = isinstance(self.fraction, _OmittedFloat) and isinstance(self.operations_max, _OmittedInt)
+            msgspec.structs.force_setattr(self, "explicit", not is_omitted)
+        # The markers must not reach an encoder, or another instance.
+        msgspec.structs.force_setattr(self, "fraction", float(self.fraction))
+        msgspec.structs.force_setattr(self, "operations_max", int(self.operations_max))
 
     @property
     def has_default_sample(self) -> bool:

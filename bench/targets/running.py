@@ -28,6 +28,7 @@ from replica.client import SynodError
 from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort
 from replica.rpc import RpcError, Status
+from replica.text.plurals import counted
 from replica.wire.etcd import rpc_pb2 as etcd
 
 PROBE_TIMEOUT_S: Final = 5.0
@@ -186,7 +187,7 @@ class RunningTarget(Target):
         claim = space.read_claim()
         if claim is None or not claim.process:
             raise TargetError(f"{space.prefix} is no longer claimed by this benchmark")
-        self._loading = f"{workload.keys} keys of {workload.value.bytes} bytes" if self.shape.reuse else ""
+        self._loading = f"{counted(workload.keys, 'key')} of {workload.value.bytes} bytes" if self.shape.reuse else ""
         reuse = bool(claim.loaded) and claim.loaded == self._loading
         prefix = space.prefix if self.shape.reuse else f"{space.prefix}{claim.runs}/"
         if reuse:

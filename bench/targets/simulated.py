@@ -27,6 +27,7 @@ from deploy.emulation.topology import load_topology
 from replica.consensus.interface import ConfigurationError, parse_options
 from replica.simulation.environment.world import RunawayWorld
 from replica.simulation.replay import format_traceback
+from replica.text.plurals import counted
 
 COSTS_VARIABLE = "SYNOD_BENCH_COSTS"
 """Environment variable that overrides the path ``data/costs.json``."""
@@ -235,7 +236,7 @@ class SimulatedTarget(SynodTarget):
                 return (
                     ("differ", message)
                     if message
-                    else ("agree", f"{len(requested)} keys read the same through each replica")
+                    else ("agree", f"{counted(len(requested), 'key')} read the same through each replica")
                 )
             same, message = compare(simulation.replica_digests())
         except (SimulationLimit, RunawayWorld) as error:

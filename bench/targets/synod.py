@@ -33,6 +33,7 @@ from replica.consensus.interface import ConfigurationError, ProtocolSpec, parse_
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.simulation.replay import format_traceback
+from replica.text.plurals import counted
 
 CATCH_UP_TIMEOUT_S: Final = 20.0
 """Time for lagging replicas to catch up before digests are compared."""
@@ -298,7 +299,10 @@ class SynodTarget(Target):
         for _ in range(CONVERGENCE_ATTEMPTS if stale else 2):
             message = describe_difference(_contents(running, requested, applied=stale), ordered=False)
             if not message:
-                return "agree", f"{len(requested)} keys read the same through {format_replicas(sorted(running))}"
+                return (
+                    "agree",
+                    f"{counted(len(requested), 'key')} read the same through {format_replicas(sorted(running))}",
+                )
             time.sleep(POLL_S)
         return "differ", message
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from bench.results import ResultSet, RunVerdict
+from replica.text.plurals import counted
 
 WRONG: Final = 1
 """Exit status: a run failed or violated consistency."""
@@ -27,14 +28,17 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
     if wrong:
         return (
             (
-                f"VERDICT: VIOLATION in {len(wrong)} of {len(result_set.runs)} runs: "
+                f"VERDICT: VIOLATION in {len(wrong)} of {counted(len(result_set.runs), 'run')}: "
                 f"{wrong[0].id}: {wrong[0].verdict.said}"
             ),
             WRONG,
         )
     if failed:
         reason = failed[0].failure.reason if failed[0].failure is not None else ""
-        return f"VERDICT: {len(failed)} of {len(result_set.runs)} runs failed: {failed[0].id}: {reason}", WRONG
+        return (
+            f"VERDICT: {len(failed)} of {counted(len(result_set.runs), 'run')} failed: {failed[0].id}: {reason}",
+            WRONG,
+        )
     counts = {answer: sum(run.verdict.answer == answer for run in result_set.runs) for answer in _ANSWERS}
     passed = [run.verdict for run in result_set.runs if run.verdict.answer == "ok"]
     checked = [verdict.checked for verdict in passed if verdict.metadata is None]
@@ -48,7 +52,7 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
         message = f"{metadata}, {message}" if message else metadata
     compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
-    sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was checked'}{agreed}"
+    sentence = f"VERDICT: of {counted(len(result_set.runs), 'run')} {message or 'none was checked'}{agreed}"
     open_runs = [run for run in result_set.runs if not is_conclusive(run.verdict)]
     if open_runs:
         first = open_runs[0]

@@ -41,6 +41,7 @@ from msgspec import inspect
 
 from bench.workloads.calls import Call, call_shares
 from replica.files.textfiles import TextFileError, is_toml_name, read_toml
+from replica.text.plurals import counted
 
 VALUE_BYTES_MIN: Final = 16
 """Every written value starts with the id of its operation."""
@@ -368,7 +369,7 @@ def _validate(workload: Workload) -> None:
         size = min(workload.group or workload.keys, workload.keys)
         if wanted > size:
             where = "group" if workload.group and workload.group <= workload.keys else "keys"
-            _reject(where, f"{size} keys cannot hold the {wanted} different keys of a transaction")
+            _reject(where, f"{counted(size, 'key')} cannot hold the {wanted} different keys of a transaction")
         if transactions.conditional and not (transactions.reads and transactions.writes):
             _reject("transactions.conditional", "needs reads and writes of at least 1 each")
     if "scan" in workload.shares and not 1 <= workload.scans.length <= SCAN_MAX:

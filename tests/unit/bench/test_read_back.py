@@ -14,7 +14,7 @@ from bench.runs.planning import resolve
 from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
 from bench.runs.verification import whole_max
-from bench.suites.config import Experiment, HistoryOptions, Sweep, TargetEntry, parse_suite
+from bench.suites.config import Experiment, HistoryOptions, Load, Sweep, TargetEntry, parse_suite
 from bench.verdicts.linearizability import check_history
 from bench.verdicts.read_back import written_keys
 from bench.verdicts.summary import summarize
@@ -145,3 +145,10 @@ async def test_results_that_do_not_say_whether_the_sample_was_explicit_are_resum
     manifest["suite"]["experiments"][0]["history"].pop("explicit", None)
     (tmp_path / MANIFEST).write_text(json.dumps(manifest))
     assert (await fail_over(tmp_path, "multipaxos", history=history)).runs == first.runs
+
+
+def test_a_value_that_is_copied_from_the_defaults_counts_as_given():
+    assert (HistoryOptions().explicit, Load().explicit_rate) == (False, False)
+    assert HistoryOptions(fraction=HistoryOptions().fraction).explicit
+    assert Load(rate=Load().rate).explicit_rate
+    assert not msgspec.json.decode(msgspec.json.encode(Load()), type=Load).explicit_rate

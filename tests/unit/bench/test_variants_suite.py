@@ -3,13 +3,14 @@
 import shlex
 from itertools import groupby
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.report.headlines import report_subtitle
 from bench.report.views import experiments_of
-from bench.results import read_results
+from bench.results import Failure, read_results, write_run
 from bench.runs.planning import plan_suite
 from bench.suites.config import ClusterShape, load_suite
 from bench.targets import clusters
@@ -83,3 +84,6 @@ def test_resume_continues_only_unfinished_results_of_the_same_suite(tmp_path, mo
     assert subtitles_after("--only a --only b") == ["", "a · b"]
     assert subtitles_after() == ["all three", "a · b"]
     assert subtitles_after() == ["all three", "a · b", "all three"]
+    last = read_results(max(tmp_path.glob("results/*")))
+    write_run(last.path, msgspec.structs.replace(last.runs[0], failure=Failure(reason="it always fails")))
+    assert len(subtitles_after()) == 4
