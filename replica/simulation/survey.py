@@ -12,6 +12,7 @@ from replica.simulation._compat import COUNTER_ALIASES
 from replica.simulation.faults.switches import SWITCHABLE
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
+from replica.text.plurals import counted
 
 _ALWAYS: Final = ("groups merged into one transaction",)
 _EXACTLY_ONCE: Final = ("batches retried", "sessions evicted")
@@ -237,7 +238,7 @@ class Survey:
     def lines(self) -> list[str]:
         """Return a readable summary."""
         runs = (
-            f"{self.runs} runs, {self.virtual_s:.0f} s of virtual time, {self.events} events, "
+            f"{counted(self.runs, 'run')}, {self.virtual_s:.0f} s of virtual time, {self.events} events, "
             f"{self.positions} positions decided, {self.faults} faults (at least {self.fewest_faults} a run)"
         )
         operations = (

@@ -93,7 +93,7 @@ def test_a_suite_measures_and_verifies_the_protocol_by_entry_point_and_by_path(e
     assert result.usable, result.failure
     assert result.verdict.answer == "ok", result.verdict
     assert "partitioned" in (tmp_path / "results" / "report.html").read_text()
-    assert "VERDICT: of 1 runs 1 linearizable" in output
+    assert "VERDICT: of 1 run 1 linearizable" in output
 
 
 def test_without_the_package_there_is_no_such_protocol():

@@ -187,7 +187,9 @@ class QueueEntry:
             raise
         except (Exception, asyncio.CancelledError) as error:
             if isinstance(error, PermissionDenied):
-                error.advice = f"get rights to the keys under {self._prefix!r}, or move those with the option `prefix`"
+                error.advice = (
+                    f"get rights to the keys under {repr(self._prefix)[1:]}, or move those with the option `prefix`"
+                )
             removal = self.end()
             if removal is not None and self.token:  # the cluster has been answering
                 await asyncio.wait([removal], timeout=self._store.options.stall_s)

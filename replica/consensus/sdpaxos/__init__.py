@@ -4,7 +4,8 @@
 Machines* (SoCC 2018).
 
 **Idea.** Replicating commands is expensive and ordering them is cheap, so replication is spread over all replicas and
-ordering is centralized. Conflicts cost nothing, and clients use the nearest replica.
+ordering is centralized. Conflicts cost nothing, and any replica takes commands. Synod's client nevertheless moves to
+the sequencer, as to any leader, and stays elsewhere only if the sequencer has turned it away.
 
 **Structure.** Each replica is the home (preferred leader) of one *command log*, the paper's C-instances. One further
 *order log* holds the O-instances. Every log is a MultiPaxos. An order entry says that one command log comes next, up to

@@ -18,7 +18,7 @@ from typing import Any, Final, get_args
 from msgspec.structs import replace
 
 from replica.kv import operations as kv
-from replica.kv.features import LEVEL_5
+from replica.kv.features import LEVEL_5, LEVEL_8
 from replica.kv.history import History
 
 from .records import ALL_KEYS, PROTECTED_PREFIX, ROOT, KeyRanges, Level, OwnToken, Permission, Rights, User
@@ -155,24 +155,24 @@ def _with_counterparts(keys: KeyRanges) -> KeyRanges:
     return KeyRanges.union([*keys.intervals, *counterparts])
 
 
-def interval_denial(rights: Rights, verb: str, first: bytes, last: bytes) -> str:
+def interval_denial(rights: Rights, verb: str, first: bytes, last: bytes, history: History | None = None) -> str:
     """Return why the holder may not ``read`` or ``write`` all of ``[first, last)``; empty if it may."""
     if _keys(rights, verb).covers(first, last):
         return ""
-    return _outside(rights, verb, f"the interval from {_show(first)} to {_show(last)}")
+    return _outside(rights, verb, f"the interval from {_show(first, history)} to {_show(last, history)}")
 
 
 def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, history: History | None) -> str:
     match operation:
         case kv.Put() | kv.Delete():
-            reason = _key_denial(rights, "write", operation.key)
+            reason = _key_denial(rights, "write", operation.key, history)
             if operation.previous or operation.if_revision is not None:
-                reason = reason or _key_denial(rights, "read", operation.key)
+                reason = reason or _key_denial(rights, "read", operation.key, history)
             if type(operation) is kv.Put and operation.lease:
                 reason = reason or _lease_denial(rights, "write", operation.lease, history)
             return reason
         case kv.Get() | kv.Compare():
-            return _key_denial(rights, "read", operation.key)
+            return _key_denial(rights, "read", operation.key, history)
         case kv.Transaction():
             for part in (*operation.conditions, *operation.then, *operation.otherwise):
                 if reason := _scope_denial(rights, part, history):
@@ -180,12 +180,14 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
         case kv.NestedTransaction():
             return next(filter(None, (_scope_denial(rights, part, history) for part in operation.accesses())), "")
         case kv.Range() | kv.Unchanged():
-            return interval_denial(rights, "read", operation.first, operation.last)
+            return interval_denial(rights, "read", operation.first, operation.last, history)
         case kv.Add() | kv.ReleaseClaim():
-            return _key_denial(rights, "write", operation.key) or _key_denial(rights, "read", operation.key)
+            return _key_denial(rights, "write", operation.key, history) or _key_denial(
+                rights, "read", operation.key, history
+            )
         case kv.DeleteRange(first, last, previous):
-            reason = interval_denial(rights, "write", first, last)
-            return reason or (interval_denial(rights, "read", first, last) if previous else "")
+            reason = interval_denial(rights, "write", first, last, history)
+            return reason or (interval_denial(rights, "read", first, last, history) if previous else "")
         case kv.RevokeLease():
             return _lease_denial(rights, "write", operation.lease, history)
         case kv.DescribeLease(names=True):
@@ -196,8 +198,8 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
     return ""
 
 
-def _key_denial(rights: Rights, verb: str, key: bytes) -> str:
-    return "" if _keys(rights, verb).contains(key) else _outside(rights, verb, f"the key {_show(key)}")
+def _key_denial(rights: Rights, verb: str, key: bytes, history: History | None) -> str:
+    return "" if _keys(rights, verb).contains(key) else _outside(rights, verb, f"the key {_show(key, history)}")
 
 
 def _strict_lease_denial(rights: Rights, operation: kv.AnyOperation, history: History) -> str:
@@ -240,5 +242,7 @@ def _outside(rights: Rights, verb: str, what: str) -> str:
     return f"{what} is not within the {'ranges' if rights.user else 'prefixes'} that {rights.subject} may {verb}"
 
 
-def _show(key: bytes) -> str:
-    return repr(key[:_SHOWN_BYTES_MAX]) + ("..." if len(key) > _SHOWN_BYTES_MAX else "")
+def _show(key: bytes, history: History | None) -> str:
+    text = repr(key[:_SHOWN_BYTES_MAX]) + ("..." if len(key) > _SHOWN_BYTES_MAX else "")
+    # Sessions record the reason, so it keeps its earlier form while a replica may run an earlier release.
+    return text if history is not None and history.feature_level < LEVEL_8 else text.removeprefix("b")

@@ -627,7 +627,10 @@ class Recorder:
             return
         run = f"run {self.header.ref}"
         what = "some artifacts are" if uploaded else "its last records are"
-        if not saved or self.header.url == "memory:":
+        # What a store in memory has of a run ends with this process. A run that it never had is whole in the spool.
+        is_in_memory = self.header.url == "memory:"
+        if not saved or (is_in_memory and self.header.id):
             logger.error("%s: %s neither in the store nor safe in the spool, and may be lost", run, what)
         else:
-            logger.warning("%s: %s not in the store yet. Upload them with: synod md sync %s", run, what, self.directory)
+            arguments = f"{self.directory} --endpoints STORE" if is_in_memory else self.directory
+            logger.warning("%s: %s not in the store yet. Upload them with: synod md sync %s", run, what, arguments)

@@ -106,7 +106,7 @@ def test_a_run_leaves_measurements_and_a_checked_history_and_no_processes(tmp_pa
     # On a busy machine the sample may be so small that it has only one kind of operation.
     assert history.operations
     assert {operation.operation for operation in history.operations} <= {"get", "put"}
-    assert "VERDICT: of 1 runs 1 linearizable" in done.output
+    assert "VERDICT: of 1 run 1 linearizable" in done.output
     assert not processes_of(tmp_path)
     assert not list(directory.path.glob(".data-*"))
 

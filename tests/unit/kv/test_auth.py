@@ -302,3 +302,10 @@ def test_merged_ranges_agree_with_their_intervals():
         assert all(ranges.covers(*ends) == (within(*ends) <= permitted) for ends in intervals)
         batch = generator.sample(keys, 3)
         assert ranges.contains_all(batch) == permitted.issuperset(batch)
+
+
+@pytest.mark.parametrize(("level", "shown"), [(7, "the key b'z' is"), (8, "the key 'z' is")])
+def test_a_denial_shows_its_key_as_text_once_all_replicas_do(level, shown):
+    replica = secured()
+    replica.machine.history.feature_level = level
+    assert run(replica, ADA, kv.Put(b"z", b""))[0].message.startswith(shown)

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from replica.text.plurals import counted
 from synod.metadata.errors import AlreadyExists
 from synod.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
 from synod.metadata.lifecycle.experiments import write_membership
@@ -81,7 +82,13 @@ class RunImporter:
             if self._job.source.first("runs", run_uuid=merge.identity) is None:
                 await self._remove(merge)
         if self._new_ids:
-            self._job.report.renamed.append(f"{self._new_ids} runs have new ids, because theirs are not UUIDs")
+            self._job.report.renamed.append(
+                counted(
+                    self._new_ids,
+                    "run has a new id, because its own is not a UUID",
+                    "runs have new ids, because theirs are not UUIDs",
+                )
+            )
 
     async def link_parents(self) -> None:
         """Link the nested runs that were imported before their parents."""

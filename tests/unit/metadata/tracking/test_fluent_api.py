@@ -145,3 +145,10 @@ def test_a_worker_uploads_in_the_background():
         finally:
             worker._started.worker().release()
             worker._metadata.store.close()
+
+
+def test_an_offline_run_is_safe_in_its_spool_even_if_its_store_is_in_memory(caplog):
+    with synod.start_run("offline", endpoints="memory:", offline=True) as run:
+        run.log({"loss": 1.0})
+    assert "may be lost" not in caplog.text
+    assert "--endpoints STORE" in caplog.text
