@@ -41,14 +41,23 @@ def test_only_a_change_to_what_a_module_loads_makes_it_run_again(tmp_path, path,
 @pytest.mark.parametrize(
     ("current", "is_duplicate"),
     [
-        (b"from replica.kv import a\nfrom synod.cli import b\npatch('synod.cli.LIMIT')", True),
-        (b"from replica.kv import a\nfrom synod.console import b\npatch('synod.cli.LIMIT')", False),
-        (b"from replica.kv import a\npatch('synod.cli.LIMIT')\nfrom synod.cli import b", False),
+        (b"from replica.kv import a\nfrom synod.cli import b\npatch('synod.cli.LIMIT', a, b)", True),
+        (b"from replica.kv import a\nfrom synod.console import b\npatch('synod.cli.LIMIT', a, b)", False),
     ],
 )
 def test_the_new_path_of_a_moved_package_is_no_change(tmp_path, current, is_duplicate):
-    released = b"from replica.cli import b\nfrom replica.kv import a\npatch('replica.cli.LIMIT')"
+    released = b"from replica.cli import b\nfrom replica.kv import a\npatch('replica.cli.LIMIT', a, b)"
     assert duplicates(tmp_path, {MODULE: released}, {MODULE: current}) == [Path(MODULE)] * is_duplicate
+
+
+@pytest.mark.parametrize(("limit", "is_duplicate"), [(b"1", True), (b"2", False)])
+def test_a_module_is_followed_when_it_or_its_helper_moves(tmp_path, limit, is_duplicate):
+    test = b"\ndef test(): assert LIMIT"
+    current = {
+        "tests/unit/kv/test_renamed.py": b"from .limits import LIMIT" + test,
+        "tests/unit/kv/limits.py": b"LIMIT = " + limit,
+    }
+    assert duplicates(tmp_path, {MODULE: b"LIMIT = 1" + test}, current) == [Path(MODULE)] * is_duplicate
 
 
 def test_a_deleted_module_runs_again(tmp_path):
