@@ -38,7 +38,7 @@ class _CopyProgress(msgspec.Struct, eq=False):
     ends: bool = False
     """The last page has arrived. Only then are the next two fields set."""
     incarnation: int = 0
-    """The member's process that sent it. A restart numbers its changes anew, so the copy then starts over."""
+    """The member's process that sent it. A restart resets the numbers of its changes, so the copy starts over."""
     sequence: int = 0
     """The change of the member's ``incarnation`` that catch-up must reach."""
 
