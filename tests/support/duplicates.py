@@ -32,16 +32,25 @@ HARNESS = {
 _READS_CHECKOUT = re.compile(r"""__file__|rootpath|PROJECT|["'](?:docs/|examples/|tests[./])""")
 
 
+def _without_heavy(marks):
+    return [each for each in marks if ast.unparse(each) != "pytest.mark.heavy"]
+
+
 class _HeavyMarkRemover(ast.NodeTransformer):
     """Undoes the marking of modules and functions. Any other difference, a marked parameter too, counts as a change."""
 
-    def visit_Attribute(self, node):
-        return None if node.attr == "heavy" and ast.unparse(node) == "pytest.mark.heavy" else node
+    def visit_FunctionDef(self, node):
+        node.decorator_list = _without_heavy(node.decorator_list)
+        return node
+
+    def visit_AsyncFunctionDef(self, node):
+        return self.visit_FunctionDef(node)
 
     def visit_Assign(self, node):
         if ast.unparse(node.targets[0]) != "pytestmark":
             return node
-        node.value = self.visit(node.value if isinstance(node.value, ast.List) else ast.List([node.value], ast.Load()))
+        marks = node.value.elts if isinstance(node.value, ast.List) else [node.value]
+        node.value = ast.List(_without_heavy(marks), ast.Load())
         return node if node.value.elts else None
 
 
@@ -67,7 +76,7 @@ def _defined_names(node, text):
 def _statements(source):
     """Return a file's top-level statements. An import counts for each name, unless that only comes from ``tests``."""
     tree, found = ast.parse(with_current_paths(source)), []
-    for node in (_HeavyMarkRemover().visit(tree) if "mark.heavy" in source or "pytestmark" in source else tree).body:
+    for node in _HeavyMarkRemover().visit(tree).body:
         if isinstance(node, ast.Import | ast.ImportFrom):
             origin = "." * getattr(node, "level", 0) + (getattr(node, "module", "") or "")
             is_helper = origin.partition(".")[0] in {"", "tests"} and isinstance(node, ast.ImportFrom)
