@@ -235,7 +235,7 @@ class Evaluation(OperationChecks):
     def _put_plain(self, operations: Sequence[Simple | Update]) -> list[Written]:
         """Like `_put` for the leading operations that are plain puts of distinct keys, with one lookup for all.
 
-        It reads no values. With 128 puts in a transaction, that saves a quarter of the replicas' CPU time.
+        It reads no values, which the general path would do for each key.
         """
         draft, revision, before = self._draft, self._revision, len(self._draft)
         known = self._history.prefetch([put.key for put in operations if type(put) is Put])

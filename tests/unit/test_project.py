@@ -96,3 +96,13 @@ def test_objects_are_composed_and_not_built_from_chains_of_base_classes(package)
             if cls.__module__ == found.name and len(bases) > 1 and not issubclass(cls, BaseException):
                 chains[name] = bases
     assert chains == {}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("name", ["start_run", "connect"])
+def test_editors_that_use_jedi_show_signatures(name, tmp_path, monkeypatch):
+    jedi = pytest.importorskip("jedi")
+    monkeypatch.setattr(jedi.settings, "cache_directory", str(tmp_path))
+    place = {"project": jedi.Project(ROOT), "environment": jedi.InterpreterEnvironment()}
+    signatures = jedi.Script(f"import synod\nsynod.{name}(", **place).get_signatures()
+    assert any(each.params and each.docstring(raw=True) for each in signatures)

@@ -87,7 +87,7 @@ def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
 
 
 def _is_plain(value: Any) -> bool:
-    """Return True for a scalar that is stored as it is. Converting those took a fifth of the time to start a run."""
+    """Return True for a scalar that is stored as it is. Most are, and need no conversion."""
     kind = type(value)
     if kind is str:
         return bool(value.isascii()) and len(value) < VALUE_BYTES_MAX // 2
