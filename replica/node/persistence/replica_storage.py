@@ -9,6 +9,7 @@ from functools import partial
 from replica.consensus.interface import Reject
 from replica.consensus.registry import find_protocol
 from replica.kv.batches import decode_results
+from replica.kv.features import LEVEL_8
 from replica.kv.history_origin import extra_id_gap, gap_to
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
@@ -143,7 +144,9 @@ class ReplicaStorage:
         if not isinstance(outcome, Reject):
             revision = decode_results(outcome, 1)[0].revision
             gap = gap_to(recovered.clock_revision, revision, recovered.revision_gap)
-            self._engine.propose_system([BeginAnew(recovered.cluster, gap, extra_id_gap(revision, gap))])
+            # An earlier release ignores the extra IDs, and would then number sessions and leases differently.
+            extra_ids = extra_id_gap(revision, gap) if self._engine.features.level >= LEVEL_8 else 0
+            self._engine.propose_system([BeginAnew(recovered.cluster, gap, extra_ids)])
 
     def invalidate_state(self, reason: str) -> None:
         """Stop reading and committing the state, and mark it to be rebuilt at the next start."""

@@ -4,6 +4,7 @@ import asyncio
 import random
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -11,7 +12,9 @@ from click.testing import CliRunner
 from replica.backup.restore import restore_replica
 from replica.client import connect_async
 from replica.consensus.registry import find_protocol
+from replica.kv import execution
 from replica.storage.quorum_loss import clock_revision, force_new_cluster
+from replica.storage.upgrade import LEVEL_OF_FORMAT
 from synod.cli import main
 from tests.support.nodes import nodes
 from tests.support.sweeps import sweep
@@ -103,3 +106,13 @@ async def test_an_explicit_gap_is_exact_and_a_history_ahead_of_the_clock_stays_a
     lineage.recover(lineage.disks[-1])
     await lineage.serve()
     assert lineage.issued == sorted(set(lineage.issued))
+
+
+async def test_a_history_starts_as_earlier_releases_start_it_while_a_member_may_run_one(lineage, monkeypatch):
+    lineage.restore(lineage.backups[-1])
+    await lineage.serve()
+    lineage.restore(lineage.backups[-1], replicas=2)
+    monkeypatch.setitem(LEVEL_OF_FORMAT, max(LEVEL_OF_FORMAT), 7)  # what the members advertise
+    monkeypatch.setattr(execution, "origin_after", origin_after := Mock(wraps=execution.origin_after))
+    await lineage.serve()
+    assert {extra_ids for (*_, extra_ids), _ in origin_after.call_args_list} == {0}
