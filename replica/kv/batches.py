@@ -320,12 +320,15 @@ def only_removes(operations: Sequence[AnyOperation]) -> bool:
 def _removes(operation: AnyOperation) -> bool:
     if isinstance(operation, WithRoles):
         return _removes(operation.operation)
-    if not isinstance(operation, Transaction):
-        return isinstance(operation, _REMOVING)
-    return all(
-        all(map(_removes, branch)) or any(isinstance(part, DeleteRange) for part in branch)
-        for branch in (operation.then, operation.otherwise)
-    )
+    if isinstance(operation, Transaction):
+        return _branch_removes(operation.then) and _branch_removes(operation.otherwise)
+    if isinstance(operation, NestedTransaction):
+        return all(_branch_removes(block.writes) for block in operation.blocks)
+    return isinstance(operation, _REMOVING)
+
+
+def _branch_removes(branch: Sequence[object]) -> bool:
+    return all(isinstance(part, _REMOVING) for part in branch) or any(isinstance(part, DeleteRange) for part in branch)
 
 
 _REMOVING: Final = (

@@ -142,15 +142,17 @@ class OperationChecks:
 class Evaluation(OperationChecks):
     """The evaluation of one operation."""
 
-    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_kept_bytes", "_revision")
+    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_revision", "kept_bytes")
 
-    def __init__(self, history: History, *, system: bool) -> None:
+    def __init__(self, history: History, *, system: bool, kept_bytes: int = 0) -> None:
         super().__init__(system=system)
         self._history = history
         self._draft: dict[bytes, KeyValue | None] = {}
         self._created: list[bytes] = []
         """The keys of the draft that do not exist in the history."""
-        self._deleted_bytes = self._kept_bytes = 0
+        self._deleted_bytes = 0
+        self.kept_bytes = kept_bytes
+        """Bytes of the values that `Update` has written again, in this operation and the earlier ones of its batch."""
         self._revision = history.revision + 1  # of the writes, should there be any
 
     def run(self, operation: Simple | Transaction | NestedTransaction | Compact | LeaseOperation) -> Steps[AnyResult]:
@@ -397,10 +399,13 @@ class Evaluation(OperationChecks):
         found = self._history.latest(operation.key)
         if found is None:
             raise OperationFailed(Failure.CONDITION, "the key does not exist; nothing was changed")
-        self._kept_bytes += len(found.value) if operation.value is None else 0
-        if self._kept_bytes > OPERATION_BYTES_MAX:
-            problem = f"the kept values have more than {OPERATION_BYTES_MAX} bytes together; nothing was changed"
+        # A kept value is not in the command, whose size otherwise bounds and paces what it writes.
+        size = len(found.value) if operation.value is None else 0
+        if self.kept_bytes + size > OPERATION_BYTES_MAX:
+            problem = f"the batch keeps values of more than {OPERATION_BYTES_MAX} bytes; nothing was changed"
             raise OperationFailed(Failure.INVALID, problem, ReasonCode.RANGE_TOO_WIDE)
+        self.kept_bytes += size
+        self._history.pace(size)
         return self._put(operation.to_put(found))
 
     def _compact(self, operation: Compact) -> Compacted:

@@ -88,6 +88,7 @@ class Execution:
             self._operations = authorizer.operations
             self._authorizer = None if authorizer.allows_all() else authorizer
         self._budget = RESULT_BYTES_MAX
+        self._kept_bytes = 0
         self._results: list[AnyResult] = []
         outcome.answers = self._results
 
@@ -209,10 +210,11 @@ class Execution:
             return (yield from self._importer.apply(operation))
         if self._importer.open and (refusal := self._importer.refusal(operation)):
             return refusal
-        evaluation = Evaluation(self._history, system=self._system)
+        evaluation = Evaluation(self._history, system=self._system, kept_bytes=self._kept_bytes)
         result = yield from evaluation.run(operation)  # type: ignore[arg-type]  # `OnBehalf` was unwrapped
         self._history.meter.records += 1
         self._budget -= evaluation.spent
+        self._kept_bytes = evaluation.kept_bytes
         return result
 
     def _apply_auth(self, index: int, operation: AuthOperation) -> AnyResult:

@@ -312,7 +312,7 @@ class NestedTransaction(Operation, frozen=True, gc=False, tag=19):
 
     The tree is stored as two lists, so that decoding it cannot depend on a replica's recursion limit. It fails with
     ``condition`` for an `Update` of a missing key. It is ``invalid``, with `ReasonCode.RANGE_TOO_WIDE`, if it compares
-    more than `COMPARED_KEYS_MAX` keys, or keeps values of more than `OPERATION_BYTES_MAX`.
+    more than `COMPARED_KEYS_MAX` keys, or if its batch keeps values of more than `OPERATION_BYTES_MAX`.
     """
 
     forks: Annotated[tuple[Fork, ...], Meta(min_length=1)]

@@ -11,7 +11,8 @@ from replica.gateways.store import Store
 from replica.kv import evaluation
 from replica.rpc import RpcError
 
-from .cluster import Cluster
+from . import faults
+from .cluster import Cluster, start_cluster
 from .go_client import GoClient
 from .plan import Plan
 from .scripted import simulated
@@ -79,3 +80,31 @@ async def test_optimistic_attempts_end_with_a_definite_error(reason):
     assert not (await go.call("KV/Range", key=b"done")).kvs
     writer.cancel()
     assert (await go.call("KV/Txn", follower, **PREFIX)).succeeded
+
+
+@simulated
+async def test_a_nearly_full_store_accepts_a_range_deletion_and_the_writes_in_its_batch():
+    cluster = await start_cluster(replicas=1)
+    go, node = GoClient(cluster, Random(0)), cluster.leader
+    for key in (BUSY, b"single"):
+        await go.call("KV/Put", key=key)
+    with faults.fill_disk(node.machine, 50 << 20):
+        await asyncio.sleep(1)
+        deletions = (
+            go.call("KV/DeleteRange", key=b"jobs/", range_end=b"jobs0"),
+            go.call("KV/DeleteRange", key=b"single"),
+        )
+        assert [each.deleted for each in await asyncio.gather(*deletions)] == [1, 1]
+        with pytest.raises(RpcError, match="space exceeded"):
+            await go.call("KV/Txn", success=THEN)
+
+
+@simulated
+async def test_concurrent_puts_succeed_although_they_keep_more_than_a_batch_may():
+    evaluation.OPERATION_BYTES_MAX = 5
+    go, keys = GoClient(await start_cluster(replicas=1), Random(0)), (b"a", b"b", b"c")
+    for key in keys:
+        await go.call("KV/Put", key=key, value=b"kept")
+    await asyncio.gather(*(go.call("KV/Put", key=key, ignore_value=True) for key in keys))
+    found = await go.call("KV/Range", key=b"a", range_end=b"d")
+    assert [(each.value, each.version) for each in found.kvs] == [(b"kept", 2)] * 3

@@ -32,6 +32,22 @@ def test_a_small_request_cannot_rewrite_many_large_values(replica):
     assert (refused.revision, refused.detail) == (2, kv.ReasonCode.RANGE_TOO_WIDE)
 
 
+def test_a_batch_shares_the_limit_on_kept_values(replica):
+    replica.one(kv.Put(b"a", bytes(kv.VALUE_BYTES_MAX)))
+    keep = transaction(kv.Update(b"a", None, 0))
+    first, second, other = replica.do(keep, keep, transaction(kv.Update(b"a", b"new", None)))
+    assert (first.revision, second.revision, other.revision) == (2, 2, 3)
+    assert second.detail == kv.ReasonCode.RANGE_TOO_WIDE
+
+
+def test_kept_values_count_towards_the_backlog_that_starts_a_flush(replica):
+    replica.one(kv.Put(b"a", bytes(kv.VALUE_BYTES_MAX)))
+    replica.machine.commit()
+    for _ in range(2):
+        replica.one(transaction(kv.Update(b"a", None, 0)))
+    assert not replica.machine.history.deferred_done
+
+
 def test_the_footprint_has_what_is_compared_and_written():
     touched = footprint([transaction(kv.Update(b"u", None, 0), conditions=(EVERY_KEY_EXISTS,))])
     assert (touched.ranges, touched.writes) == (((b"a", b"z"),), (b"u",))
