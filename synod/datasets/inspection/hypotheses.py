@@ -13,14 +13,15 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
 from replica.text.plurals import counted
 from synod.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
-from synod.datasets.inspection.records import Array, Block, Grid, digest, rows_of
+from synod.datasets.inspection.pickles import unpickle_with_defaults
+from synod.datasets.inspection.records import Array, Block, Grid, digest, pandas_index, rows_of
 
 Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
 
@@ -28,6 +29,7 @@ CLASSES_MAX: Final = 1000
 """Maximum number of classes of a categorical hypothesis; each class has its own probe."""
 
 
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Hypotheses:
     """One hypothesis or several that share a function."""
@@ -43,6 +45,8 @@ class Hypotheses:
     classes: tuple[Any, ...] = ()
     records: int | None = None
     """For existing labels, the number of records that they are for."""
+    index: Any = field(default=None, compare=False, repr=False)
+    """For labels from pandas, their index."""
 
     def require_records(self, count: int) -> None:
         """Raise `WrongShape` if these are the labels of another number of records."""
@@ -143,13 +147,22 @@ def categorical(name: str, labels: Any, classes: Iterable[Any] | None = None, *,
     base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
     names = (name, *(f"{name}={each}" for each in known))
     key = base.key and f"{base.key} {known!r}"
-    return Hypotheses(names, base.function, key, kind="categorical", classes=known, records=base.records)
+    return Hypotheses(
+        names, base.function, key, kind="categorical", classes=known, records=base.records, index=base.index
+    )
 
 
 def numeric(name: str, labels: Any, *, key: str | None = None) -> Hypotheses:
     """Create a hypothesis with numeric labels, such as a depth. The arguments are as in `categorical`."""
     base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
-    return Hypotheses((name,), base.function, base.key and f"{base.key} numeric", kind="numeric", records=base.records)
+    return Hypotheses(
+        (name,),
+        base.function,
+        base.key and f"{base.key} numeric",
+        kind="numeric",
+        records=base.records,
+        index=base.index,
+    )
 
 
 def hypothesis(name: str, function: Callable[[Any], Any], *, key: str | None = None) -> Hypotheses:
@@ -266,6 +279,7 @@ def masks(given: Mapping[str, Any]) -> list[Hypotheses]:
 
 
 def _from_labels(name: str, values: Any) -> Hypotheses:
+    index = pandas_index(values)
     if getattr(values, "dtype", None) == object and np.ndim(values) == 1:  # noqa: E721 - a dtype
         values = list(values)  # a pandas column of lists
     ragged = isinstance(values, list | tuple) and bool(values) and np.ndim(values[0]) > 0
@@ -279,4 +293,4 @@ def _from_labels(name: str, values: Any) -> Hypotheses:
         return [held[place] for place in block.places] if isinstance(held, list) else held[block.places]
 
     content = digest([each.tolist() for each in held] if isinstance(held, list) else held)
-    return Hypotheses((name,), function, f"given {content}", records=len(held))
+    return Hypotheses((name,), function, f"given {content}", records=len(held), index=index)

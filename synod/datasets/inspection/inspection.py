@@ -108,6 +108,7 @@ def inspect(
         records.check_columns(model.name, model.features)
     for each in wanted:
         each.require_records(len(records))
+        records.check_index(each.names[0], each.index)
     names = [name for each in wanted for name in each.names]
     if not names or len(set(names)) < len(names):
         duplicates = sorted({name for name in names if names.count(name) > 1})

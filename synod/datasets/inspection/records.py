@@ -19,6 +19,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from synod.datasets.inspection.errors import WrongShape
+from synod.datasets.inspection.pickles import unpickle_with_defaults
 from synod.datasets.inspection.versions import column_values, read_records
 
 Array: TypeAlias = np.ndarray[Any, Any]
@@ -35,6 +36,7 @@ Grid: TypeAlias = tuple[int, ...]
 _HINT: Final = ". Labels are per character, or per word of a list; a model that works on tokens needs tokenizer="
 
 
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Block:
     """A batch of records in their original form: a list or an array."""
@@ -63,9 +65,15 @@ class Records:
         artifact: The dataset version in the metadata store, recorded as an input of the inspection.
     """
 
+    # The defaults of attributes that the pickles of earlier releases lack:
+    _frame: Any = None
+    _frame_columns: tuple[str, ...] = ()
+    _index: Any = None
+
     def __init__(self, values: Any, *, version: str | None = None, artifact: Any = None) -> None:
         if isinstance(values, str):
             warnings.warn("the data are one string, so each character is a record: pass a list of texts", stacklevel=2)
+        self._index = pandas_index(values)
         self._frame_columns = tuple(map(str, getattr(values, "columns", ())))
         self._frame = values if hasattr(values, "columns") and hasattr(values, "dtypes") else None
         if hasattr(values, "toarray"):
@@ -135,6 +143,20 @@ class Records:
                 stacklevel=3,
             )
 
+    def check_index(self, name: str, index: Any) -> None:
+        """Warn if pandas would pair labels with other records than their positions do."""
+        own = pandas_index(self._frame) if self._index is None else self._index
+        if own is None or index is None or own.equals(index):
+            return
+        # Labels that are merely numbered from 0, as a new Series is, say nothing about a subset of a frame.
+        is_numbered = any(list(each) == list(range(len(each))) for each in (own, index))
+        if not is_numbered or set(own) == set(index):
+            warnings.warn(
+                f"the labels of {name!r} have another index than the data, and are matched by position. To match them "
+                "by index, pass labels.loc[data.index]; to confirm the positions, pass labels.to_numpy()",
+                stacklevel=3,
+            )
+
     def __len__(self) -> int:
         return len(self.values)
 
@@ -148,6 +170,11 @@ class Records:
             yield Block(
                 records, places, None if self.lengths is None else self.lengths[places], number, longest, self._frame
             )
+
+
+def pandas_index(values: Any) -> Any:
+    """Return the index of a pandas frame or Series, and None for anything else."""
+    return values.index if hasattr(values, "iloc") else None
 
 
 def digest(values: Any) -> str:

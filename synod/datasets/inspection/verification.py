@@ -102,6 +102,7 @@ def verify(
     hypotheses = None if hypotheses is None else as_hypotheses(hypotheses)
     for each in hypotheses or ():
         each.require_records(len(records))
+        records.check_index(each.names[0], each.index)
     block = next(records.blocks(sample, seed))
     layers = model.activations(block)
     named = {each.layer for each in findings} | ({layer} if layer is not None else set()) or set(layers)
