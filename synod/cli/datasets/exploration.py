@@ -130,6 +130,8 @@ def _profile_lines(found: Profile, warnings: tuple[str, ...]) -> Iterator[str]:
         yield from _table((found.label, "ALL", *found.splits), *rows)
     if found.splits:
         yield from _table(("SPLIT", found.unit.upper()), *found.splits.items())
+        for split, names in found.empty_columns.items():
+            yield printable(f"{split} has no values in {', '.join(names)}, so it is compared on the other columns.")
         yield from (
             _overlaps(found.shared, found.leaked_samples, "")
             if found.shared

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
 from replica.text.output import json_text, printable
 from synod.cli.arguments import NumberRange, OutputPath
+from synod.cli.datasets.constraints import VIOLATED, print_verdict, require_constraints, verdict_fields
 from synod.cli.datasets.exploration import diff, profile
 from synod.cli.datasets.impact import impact
 from synod.cli.datasets.progress import progress_reporter
@@ -33,11 +34,11 @@ if TYPE_CHECKING:
     from synod.datasets.content import Data
     from synod.datasets.detection.findings import Findings
     from synod.datasets.detection.table import Table
+    from synod.datasets.detection.violations import Violation
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
 
-VIOLATED: Final = 7
-"""The exit status of ``check --fail-on-violation``. The lower ones report errors (`exit_status`)."""
+_DETECTOR_FLAGS: Final = {"--labels", "--html", "--findings", "--questions", "--rows", "--dataset", "--record"}
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
@@ -84,6 +85,7 @@ _split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION
 @click.option("--reformat", is_flag=True, help="Also take right values that look like a spreadsheet's reformatting.")
 @_constraints
 @click.option("--fail-on-violation", is_flag=True, help=f"Exit with status {VIOLATED} if a constraint is violated.")
+@click.option("--constraints-only", is_flag=True, help="Skip the detector, and record nothing.")
 @_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
 @click.option("--findings", "findings_path", type=_output, help="Write all cells that are probably wrong, as CSV.")
@@ -112,6 +114,7 @@ def check(
     reformat: bool,
     constraints: tuple[Path, ...],
     fail_on_violation: bool,
+    constraints_only: bool,
     split: str | None,
     record: bool,
     html: Path | None,
@@ -135,6 +138,12 @@ def check(
     """
     if fail_on_violation and not constraints:
         raise click.UsageError("--fail-on-violation needs --constraints FILE")
+    if constraints_only:
+        _refuse_detector_flags()
+        violations = _check_constraints(table, constraints, split, options, connection, as_json=as_json)
+        if fail_on_violation:
+            require_constraints(violations)
+        return
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from synod.cli.datasets import label_files
         from synod.datasets.content.storage.sources import file_name
@@ -149,7 +158,8 @@ def check(
         known = label_files.read_rounds(labels, read, other_version=other_version, reformat=reformat or None)
         if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
-        found = detect(read, known, _read_lines(constraints), progress=report)
+        rules = _read_lines(constraints)
+        found = detect(read, known, rules, progress=report)
         report("writing results", 0, 1)
         if isinstance(source, str):
             checked = label_files.Source(file_name(source))
@@ -168,33 +178,45 @@ def check(
         with table_errors(as_json=as_json):
             _publish(found, dataset or source, split, findings_path, connection, as_json=as_json)
     if as_json:
-        _print_json(found, limit)
+        _print_json(found, limit, len(rules))
     else:
-        _print_findings(found, limit, has_labels=bool(known))
+        _print_findings(found, limit, len(rules), has_labels=bool(known))
         if not labels:
             click.echo(
                 "Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers."
             )
     if fail_on_violation:
-        _require_constraints(found)
+        require_constraints(found.violations)
 
 
-def _require_constraints(found: Findings) -> None:
-    """Exit unless every constraint is known to hold. One that held on a sample is listed too, without rows."""
-    if any(each.rows for each in found.violations):
-        sys.exit(VIOLATED)
-    for each in found.violations:
-        click.echo(
-            f"Error: the constraint {printable(each.constraint)} was checked only on a sample of the pairs of rows, so "
-            "it may be violated. The results were written. Narrow it with an EQ predicate, or check it without "
-            "--fail-on-violation",
-            err=True,
-        )
-    if found.violations:
-        sys.exit(1)
+def _refuse_detector_flags() -> None:
+    context = click.get_current_context()
+    for each in context.command.params:
+        is_given = context.get_parameter_source(each.name or "") is ParameterSource.COMMANDLINE
+        if each.opts[0] in _DETECTOR_FLAGS and is_given and context.params[each.name or ""]:
+            raise click.UsageError(f"{each.opts[0]} needs the detector, which --constraints-only skips")
 
 
-def _print_json(found: Findings, limit: int) -> None:
+def _check_constraints(
+    table: str, paths: tuple[Path, ...], split: str | None, options: Any, connection: dict[str, Any], *, as_json: bool
+) -> tuple[Violation, ...]:
+    """Print the result of ``--constraints-only``. It is not recorded, or `repair` would take it for the last check."""
+    if not paths:
+        raise click.UsageError("--constraints-only needs --constraints FILE")
+    with table_errors(as_json=as_json):
+        from synod.datasets.detection.gate import check_constraints
+
+        (source,) = _open_sources([table], split, options, connection, as_json=as_json)
+        rules = _read_lines(paths)
+        rows, violations = check_constraints(source, rules, options)
+    if as_json:
+        click.echo(json_text({"rows": rows} | verdict_fields(violations, len(rules))))
+    else:
+        print_verdict(violations, len(rules), rows)
+    return violations
+
+
+def _print_json(found: Findings, limit: int, constraint_count: int) -> None:
     from synod.datasets.detection.lineage import annotation_properties
 
     output = annotation_properties(found, limit)
@@ -209,20 +231,12 @@ def _print_json(found: Findings, limit: int) -> None:
         for each in found.worst(limit)
     ]
     output["dependencies"] = [each.text(found.table.names) for each in found.dependencies]
-    output["violations"] = [
-        {
-            "constraint": each.constraint,
-            "count": len(each.rows),
-            "rows": [row + 1 for row in each.rows],
-            "complete": each.complete,
-        }
-        for each in found.violations
-    ]
+    output |= verdict_fields(found.violations, constraint_count)
     del output["details"]
     click.echo(json_text(output))
 
 
-def _print_findings(found: Findings, limit: int, *, has_labels: bool) -> None:
+def _print_findings(found: Findings, limit: int, constraint_count: int, *, has_labels: bool) -> None:
     wrong = int(found.wrong.sum())
     verdict, measure, heading = (
         ("probably wrong", "probability", "WRONG") if has_labels else ("suspect", "score", "SCORE")
@@ -242,8 +256,7 @@ def _print_findings(found: Findings, limit: int, *, has_labels: bool) -> None:
             for each in shown
         ]
         click.echo("\n".join(aligned([("ROW", "COLUMN", heading, "VALUE", "SUGGESTION"), *lines])))
-    for violation in found.violations:
-        click.echo(f"Constraint {printable(violation.constraint)} is violated by {violation.summary()}")
+    print_verdict(found.violations, constraint_count, found.table.rows)
     for dependency in found.dependencies:
         click.echo(
             f"Dependency: {printable(dependency.text(found.table.names))} ({dependency.exceptions:.0%} exceptions)"
@@ -354,8 +367,9 @@ def _open_sources(
 
 def _read_lines(paths: tuple[Path, ...]) -> list[str]:
     from replica.files.textfiles import read_text
+    from synod.datasets.detection.constraints import constraint_lines
 
-    return [line for path in paths for line in read_text(path).splitlines()]
+    return [line for path in paths for line in constraint_lines(read_text(path))]
 
 
 def _check_row_numbers(table: Table, last_labelled: int) -> None:

@@ -23,7 +23,7 @@ from synod.datasets.content.layouts.labelled_files import LabelledFiles
 from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
 from synod.datasets.content.layouts.sample_discovery import is_media
 from synod.datasets.content.layouts.splits import splits_by_name
-from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, File, Manifest
+from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, File, Manifest
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
@@ -283,7 +283,7 @@ class Data:
             from synod.datasets.content.tables.table import Table
 
         prefetcher = Prefetcher(self._fileset)
-        return Table(self._table_manifest, prefetcher.open, prefetcher.expect)
+        return Table(self._table_manifest, prefetcher.open, prefetcher.expect, label=self.name)
 
     @functools.cached_property
     def _base(self) -> Data:
@@ -351,6 +351,17 @@ class Data:
         vars(view)["_table_manifest"] = replace(manifest, form=form, options=replace(manifest.options, types={}))
         return view
 
+    def _origin(self, column: str) -> tuple[Table, str]:
+        """Return the table that supplies a column, and the column's name there."""
+        for joined in self._joined_tables:
+            if column in joined.names:
+                return self.parts[joined.label]._table, joined.names[column]
+        return self._base._table, column
+
+    def _categories(self, column: str) -> tuple[Any, ...]:
+        table, name = self._origin(column)
+        return table.categories(name)
+
     def _workbook_floats(self) -> Iterator[tuple[str, set[str]]]:
         """Yield columns, each with the text of cells that a workbook stores as fractional numbers."""
         yield from self._base._table.workbook_floats()
@@ -413,7 +424,7 @@ class Data:
 
         wanted = self._select_schema(columns).names
         own = table.schema.names
-        conditions = parse_filters(filters, self.schema)
+        conditions = parse_filters(filters, self.schema, self._categories)
         pushed_down = [each for each in conditions if each.columns.issubset(own)]
         after_join = [each for each in conditions if not each.columns.issubset(own)]
         needed = set(wanted).union(*(each.columns for each in after_join), *(each.key for each in self._joined_tables))
@@ -587,22 +598,28 @@ class Data:
 
         from synod.datasets.content.tables.filters import parse_filters
 
-        schema = self._select_schema(columns)
+        schema, table = self._select_schema(columns), self._base._table
+        expressions = [pickle.dumps(each.expression) for each in parse_filters(filters, self.schema, self._categories)]
+        joins = self._package_split, [(each.label, each.key) for each in self._joined_tables]
+        key = repr((self._identity, self._split, columns, expressions, joins))
 
         def write(file: Any) -> None:
             with pa.ipc.new_stream(file, schema) as writer:
                 for batch in self.batches(columns, filters):
                     writer.write_batch(batch)
+            if table.read_warnings:
+                self.cache.keep_note(f"warnings of {key}", msgspec.json.encode(table.read_warnings))
 
-        expressions = [pickle.dumps(each.expression) for each in parse_filters(filters, self.schema)]
-        joins = self._package_split, [(each.label, each.key) for each in self._joined_tables]
-        return self.cache.derived(repr((self._identity, self._split, columns, expressions, joins)), write)
+        path = self.cache.derived(key, write)
+        for name, message in msgspec.json.decode(self.cache.note(f"warnings of {key}") or b"{}").items():
+            table.warn_once(name, message)
+        return path
 
     @property
     def _identity(self) -> tuple[Any, ...]:
         """Everything that determines the rows."""
         parts = [(name, part.artifact.type, part._identity) for name, part in self.parts.items()]
-        return self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
+        return VALUE_RULES, self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
 
 
 def _rebuild(  # noqa: PLR0917 - pickles pass them by position

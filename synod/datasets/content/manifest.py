@@ -5,7 +5,8 @@ each block and reuse blocks cached from other versions.
 
 In layout (format version) 1 it is always inline. In layout 2 one above `MANIFEST_BYTES_MAX` is a gzipped JSON file next
 to the data, and the property is a stub with that file's digest. Layout 3 adds labels, from class directories and from
-metadata files. Layout 4 adds lists of media, companions and the option ``missing``. A manifest has the lowest layout
+metadata files. Layout 4 adds lists of media, companions and the option ``missing``. Layout 5 adds parsed types.
+Layout 6 marks a table with cells that readers of layout 5 misread, such as 12,-. A manifest has the lowest layout
 that can describe it, from 2 on.
 """
 
@@ -25,13 +26,18 @@ from synod.datasets.content.options import ReadOptions
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
-LAYOUT: Final = 5
+LAYOUT: Final = 6
 """The manifest's format version. A reader rejects later ones."""
 
+CORRECTED_LAYOUT: Final = 6
+PARSED_LAYOUT: Final = 5
 MEDIA_LAYOUT: Final = 4
 LABELLED_LAYOUT: Final = 3
 UNLABELLED_LAYOUT: Final = 2
 """The format version of a manifest without labels, so that earlier releases can read it."""
+
+VALUE_RULES: Final = 2
+"""Part of the cache key of rows, profiles and diffs. Increment it when the same files give other results."""
 
 MANIFEST_BYTES_MAX: Final = 160 << 10
 """A metadata object is limited to 256 KiB; the rest is left for user properties."""

@@ -83,6 +83,11 @@ def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
     return options
 
 
+def declared_decimal(options: ReadOptions) -> str:
+    """Return the decimal mark that read options state or imply, if any."""
+    return options.decimal or {".": ",", ",": "."}.get(options.thousands or "", "")
+
+
 def is_parsed_type(kind: str) -> bool:
     """Return True for a declared type that `connectors.parsed_types` reads."""
     return kind in _PARSED_TYPES or bool(_TIME_FORMAT.fullmatch(kind))

@@ -134,7 +134,8 @@ class _Spelling:
 
 
 def _respell_numbers(column: Column) -> _Respell | None:
-    if column.style is None:
+    # The digits of a time such as 20240102 are no number.
+    if column.style is None or (column.typed is not None and column.typed.family == "time"):
         return None
     known = ~np.isnan(column.numbers)
     numbers, counts = column.numbers[known], column.counts[known]

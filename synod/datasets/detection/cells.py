@@ -1,7 +1,8 @@
 """The model of a cell, which frames, files and versions share.
 
 A cell is kept as text: its own spelling if the source stores text, and Python's if the source stores a typed value. Its
-`Column` records which cells are stored as floats, and knows the notation of the others and which are missing.
+`Column` records which cells are stored as floats, and knows the notation of the others and which are missing. If a
+reader has given the cells a type, the column has their values too.
 """
 
 from __future__ import annotations
@@ -10,13 +11,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from decimal import Decimal
 from functools import cached_property
-from typing import Any, Final
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from synod.datasets.detection.notation import Notation, NumberStyle
 from synod.datasets.missing_values import is_missing
+
+if TYPE_CHECKING:
+    from synod.datasets.detection.typed_values import TypedValues
 
 FRACTIONAL: Final = (float, np.floating, Decimal)
 
@@ -40,10 +45,12 @@ def are_present(values: Sequence[str]) -> NDArray[np.bool_]:
 
     As in a published table, a placeholder is missing among numbers and dates, but not among words: NA is Namibia.
     """
-    others = [value for value in values if not is_missing(value)]
-    numeric_count = sum(value.lstrip(" +-.")[:1].isdigit() for value in others)
-    if 2 * numeric_count > len(others):
-        return np.array([not is_missing(value) for value in values], bool)
+    is_value = ~np.fromiter(map(is_missing, values), bool, len(values))
+    if not any(map(str.strip, compress(values, ~is_value))):
+        return is_value
+    numeric_count = sum(value.lstrip(" +-.")[:1].isdigit() for value in compress(values, is_value))
+    if 2 * numeric_count > is_value.sum():
+        return is_value
     return np.array([bool(value.strip()) for value in values], bool)
 
 
@@ -61,6 +68,11 @@ class Column:
     """The values that are known to be fractional numbers, by their stored or declared type."""
     is_unparsed: bool = field(default=False, compare=False)
     """True if the column keeps a file's text, so that its `floats` have a spelling of their own."""
+    nulls: frozenset[str] = field(default=frozenset(), compare=False)
+    """The values that the reader makes null, such as NA. The empty value always is null."""
+    typed: TypedValues | None = field(default=None, compare=False, repr=False)
+    categories: tuple[str, ...] | None = field(default=None, compare=False)
+    """For ordered categories, their `category_order`."""
 
     @classmethod
     def of(cls, name: str, cells: Iterable[str]) -> Column:
@@ -71,9 +83,56 @@ class Column:
 
     @cached_property
     def notation(self) -> Notation:
-        """The notation that the values show, or else the declared one."""
+        """The notation that the values show, or else that of the read options. A declared type overrules both."""
         shown = Notation.infer(self.values, self.floats)
+        if self.typed is not None and self.typed.is_spelt and self.typed.parsed_type:
+            shown = replace(self.typed.notation, floats=self.floats)
         return replace(shown, decimal=shown.decimal or self.decimal)
+
+    @cached_property
+    def is_null(self) -> NDArray[np.bool_]:
+        """Which distinct values are null."""
+        if self.typed is not None:
+            return ~self.typed.is_present
+        return np.fromiter(map({"", *self.nulls}.__contains__, self.values), bool, len(self.values))
+
+    @cached_property
+    def is_blank(self) -> NDArray[np.bool_]:
+        """Which distinct values a profile counts as missing: nulls and blank text."""
+        if self.typed is not None:
+            return self.is_null
+        return np.asarray(self.is_null | np.fromiter(map(str.isspace, self.values), bool, len(self.values)))
+
+    @cached_property
+    def is_present(self) -> NDArray[np.bool_]:
+        """Which distinct values can match those of another row; see `are_present`."""
+        if self.typed is not None:
+            return self.typed.is_present
+        return are_present(["" if each in self.nulls else each for each in self.values] if self.nulls else self.values)
+
+    @cached_property
+    def equality_codes(self) -> NDArray[np.int64]:
+        """A code for each distinct value, which all spellings of null share, as -0.0 and 0.0 do."""
+        codes = np.arange(len(self.values))
+        if self.typed is not None and self.typed.family == "number" and not self.typed.has_two_spellings:
+            is_zero = (self.typed.keys() == 0) & ~self.is_null
+            codes[is_zero] = is_zero.argmax()
+        codes[self.is_null] = self.is_null.argmax()
+        return codes
+
+    @cached_property
+    def value_texts(self) -> dict[str, str]:
+        """For the cells of a typed column, the value in Python's spelling."""
+        return {} if self.typed is None else dict(zip(self.values, self.typed.texts, strict=True))
+
+    def without_spellings(self) -> Column:
+        """Return the column with one text for each typed value, as a Parquet export has it."""
+        if self.typed is None or not self.typed.has_two_spellings:
+            return self
+        merged = Column.of(self.name, self.typed.texts)
+        first, codes = np.unique(merged.codes, return_index=True)[1], merged.codes[self.codes]
+        typed, values = replace(self.typed, array=self.typed.array.take(first)), tuple(self.values[n] for n in first)
+        return replace(self, values=values, codes=codes, counts=np.bincount(codes), typed=typed)
 
     @cached_property
     def numbers(self) -> NDArray[np.float64]:

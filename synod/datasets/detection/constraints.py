@@ -3,30 +3,40 @@
 A constraint is a functional dependency, ``ZipCode -> City, State``, or a denial constraint: predicates joined by ``&``
 that must not all hold of two rows (``t1&t2&EQ(t1.City,t2.City)&IQ(t1.State,t2.State)``) or of one
 (``t1&GT(t1.start,t1.end)``). The predicates are EQ, IQ (not equal), LT, GT, LTE and GTE; an operand is a column of a
-row or a constant in quotes. Numbers and dates are compared by value, however the table spells them (`notation`).
+row or a constant in quotes. Numbers and dates are compared by value, however the table spells them. The values are
+the reader's if it gave the column a type (`typed_values`), and are otherwise parsed from the text (`notation`).
 """
 
 from __future__ import annotations
 
 import functools
 import logging
+import math
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from replica.extras import extra
 from synod.datasets.detection.context import Cells
-from synod.datasets.detection.notation import Notation, find_unordered, number_of_key, parse_time
-from synod.datasets.detection.table import Bits, Floats, Table, TableError, position
+from synod.datasets.detection.notation import Notation, find_unordered, normalize_text, number_of_key, parse_time
+from synod.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 from synod.datasets.missing_values import is_missing
+
+if TYPE_CHECKING:
+    from synod.datasets.detection.typed_values import TypedValues
 
 Objects = NDArray[np.object_]
 
 PARTNERS_MAX: Final = 40
 """Maximum number of rows that a row is compared with, sampled evenly from its join partners."""
+
+ROUNDING_MAX: Final = 0.01
+"""The share by which a constant may change when it is rounded to a narrow float."""
 
 NAMES: Final = ("breaks", "breaks_all")
 
@@ -54,6 +64,26 @@ class Predicate:
     name: str
     left: Operand
     right: Operand
+
+    @property
+    def is_equality(self) -> bool:
+        """True for EQ and IQ, which need no order."""
+        return self.name in {"EQ", "IQ"}
+
+    @property
+    def has_constant(self) -> bool:
+        """True if an operand is a constant."""
+        return min(self.left.column, self.right.column) < 0
+
+    @property
+    def tests_missing(self) -> bool:
+        """True for an equality with the empty constant, which stands for every missing value."""
+        return self.is_equality and any(each.column < 0 and not each.constant for each in (self.left, self.right))
+
+    @property
+    def matches_rows(self) -> bool:
+        """True if a cell of one row must equal a cell of the other. Two rows never match on a missing value."""
+        return self.name == "EQ" and not self.has_constant and self.left.side != self.right.side
 
     @property
     def joins(self) -> bool:
@@ -96,6 +126,12 @@ class Constraint:
         return any(each.side == 1 for p in self.predicates for each in (p.left, p.right))
 
 
+def constraint_lines(lines: Iterable[str]) -> list[str]:
+    """Return the lines that are neither empty nor comments."""
+    texts = map(str.strip, lines.splitlines() if isinstance(lines, str) else lines)
+    return [text for text in texts if text and not text.startswith("#")]
+
+
 def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     """Parse one constraint per line, skipping empty lines and lines that start with ``#``.
 
@@ -103,10 +139,7 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
         TableError: A line is neither a dependency nor a denial constraint, or names an unknown column.
     """
     found: list[Constraint] = []
-    for line in lines.splitlines() if isinstance(lines, str) else lines:
-        text = line.strip()
-        if not text or text.startswith("#"):
-            continue
+    for text in constraint_lines(lines):
         if "->" in text and not text.startswith("t1&"):
             left, _, right = text.partition("->")
             keys = [_column(each.strip(), names, text) for each in left.split(",")]
@@ -123,61 +156,132 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     return tuple(found)
 
 
+def typed_operands(table: Table, predicate: Predicate) -> list[TypedValues]:
+    """Return the reader's values of both operands, or nothing if the predicate must look at text."""
+    found = []
+    for operand, other in ((predicate.left, predicate.right), (predicate.right, predicate.left)):
+        typed = _typed(table, operand if operand.column >= 0 else other)
+        if typed is not None and operand.column < 0:
+            typed = typed.read_constant(operand.constant, table.decimal, is_equality=predicate.is_equality)
+        if typed is None or (predicate.is_equality and typed.has_two_spellings):
+            return []
+        found.append(typed)
+    return found if found[0].family == found[1].family else []
+
+
+def _typed(table: Table, operand: Operand) -> TypedValues | None:
+    return None if operand.column < 0 else table.columns[operand.column].typed
+
+
+def category_ranks(table: Table, predicate: Predicate) -> list[Ints]:
+    """Return each operand's positions among ordered categories, with -1 for null; nothing unless all have one."""
+    if not (order := _category_order(table, predicate)):
+        return []
+    ranks = {category: rank for rank, category in enumerate(order)} | {"": -1}
+    operands = [list(map(normalize_text, each)) for each in operand_values(table, predicate)]
+    if not all(value in ranks for each in operands for value in each):
+        return []
+    return [np.array([ranks[value] for value in each]) for each in operands]
+
+
+def _category_order(table: Table, predicate: Predicate) -> tuple[str, ...] | None:
+    """Return None unless the predicate orders categories, and no categories if their orders differ."""
+    orders = {table.columns[each.column].categories for each in (predicate.left, predicate.right) if each.column >= 0}
+    orders.discard(None)
+    if predicate.is_equality or not orders:
+        return None
+    return orders.pop() if len(orders) == 1 else ()
+
+
 def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]]:
     """Return for each operand the function that makes it comparable, or no functions to compare them as they are.
 
     Equality is that of the text within one column, and if a column has two spellings of a value, such as the versions
     3.1 and 3.10.
     """
-    is_equality = predicate.name in {"EQ", "IQ"}
-    if is_equality and predicate.left.column == predicate.right.column:
+    if predicate.is_equality and predicate.left.column == predicate.right.column:
         return []
-    operands = operand_values(table, predicate)
+    operands = predicate.left, predicate.right
     notations = _infer_notations(table, predicate)
-    if not is_equality:
-        return [each.sort_key for each in notations]
-    for notation, values in zip(notations, operands, strict=True):
-        if len(set(map(notation.normalize, values))) < len(values):
-            return []
-    return [each.normalize for each in notations]
+    functions = [_normalizer(table, predicate, *each) for each in zip(operands, notations, strict=True)]
+    if predicate.is_equality:
+        for function, values in zip(functions, operand_values(table, predicate), strict=True):
+            if len(set(map(function, values))) < len(values):
+                return []
+    return functions
+
+
+def _normalizer(table: Table, predicate: Predicate, operand: Operand, notation: Notation) -> Callable[[str], str]:
+    by_text = notation.normalize if predicate.is_equality else notation.sort_key
+    if _typed(table, operand) is None and operand.column >= 0:
+        return by_text
+    typed, plain = typed_operands(table, predicate), Notation(".", in_utc=notation.in_utc)
+    if not typed and (operand.column < 0 or (predicate.is_equality and predicate.has_constant)):
+        return by_text  # the constant is no value of the column's type, but may be a cell's spelling, such as "$5"
+    if operand.column < 0:
+        values = {operand.constant: typed[operand is predicate.right].texts[0]}
+    else:
+        values = table.columns[operand.column].value_texts
+    return lambda cell: plain.normalize(values[cell]) if values.get(cell) else by_text(cell)
 
 
 def warn_of_guesses(table: Table, constraint: Constraint) -> None:
     """Log a warning if a constraint orders values that are ambiguous, or that are compared as text despite digits."""
-    log = logging.getLogger("synod.datasets")
-    for predicate in (each for each in constraint.predicates if each.name not in {"EQ", "IQ"}):
-        values: list[str] = []
-        keys: list[str] = []
-        guesses: list[int] = []
-        operands, notations = (predicate.left, predicate.right), _infer_notations(table, predicate)
-        for operand, texts, notation in zip(operands, operand_values(table, predicate), notations, strict=True):
-            # A constant is written for its column. That two columns share a notation is only a guess.
-            known = notation if operand.column < 0 else _own_notation(table, operand)
-            for value in texts:
-                key = notation.sort_key(value)
-                is_guess = known.is_ambiguous(value)
-                if operand.column < 0 and re.fullmatch(r"[+-]?\d+\.\d+", value):  # typed with a decimal point?
-                    is_guess = float(key) != float(value)
-                if is_guess:
-                    guesses.append(len(keys))
-                values.append(value)
-                keys.append(key)
-        if guesses:
-            log.warning(
-                "in the constraint %s, %r is ambiguous, and is read as %s. If that is wrong, publish the table "
-                "with the option decimal (--decimal), write a constant with its column's decimal mark, or write dates "
-                "as YYYY-MM-DD",
-                constraint.text,
-                values[guesses[0]],
-                keys[guesses[0]],
-            )
-        if (unordered := find_unordered(keys)) is not None:
-            log.warning(
-                "in the constraint %s, %r is compared as text, because it is not a plain number or date. The rows "
-                "that are reported may be wrong",
-                constraint.text,
-                values[unordered],
-            )
+    for predicate in (each for each in constraint.predicates if not each.is_equality):
+        for problem in _describe_guesses(table, predicate):
+            logging.getLogger("synod.datasets").warning("in the constraint %s, %s", constraint.text, problem)
+
+
+def _describe_guesses(table: Table, predicate: Predicate) -> Iterator[str]:
+    if category_ranks(table, predicate):
+        return
+    if (order := _category_order(table, predicate)) is not None:
+        with extra("data"):
+            from synod.datasets.content.tables.values import describe_unordered
+
+        others = (value for each in operand_values(table, predicate) for value in each if value and value not in order)
+        yield describe_unordered(next(others, ""), order)
+    readings = list(_readings(table, predicate))
+    if guess := next((each for each in readings if each.is_guess), None):
+        yield (
+            f"{guess.text!r} is ambiguous, and is read as {guess.key}. If that is wrong, publish the table with the "
+            "option decimal (--decimal), write a constant with its column's decimal mark, or write dates as YYYY-MM-DD"
+        )
+    if (unordered := find_unordered([each.key for each in readings])) is not None:
+        yield (
+            f"{readings[unordered].text!r} is compared as text, because it is not a plain number or date. The rows "
+            "that are reported may be wrong"
+        )
+
+
+class _Reading(NamedTuple):
+    """A text, and the sort key that it was parsed to."""
+
+    text: str
+    key: str
+    is_guess: bool
+
+
+def _readings(table: Table, predicate: Predicate) -> Iterator[_Reading]:
+    """Yield what an ordering compares by its text. If the reader has typed the cells, that is only a constant."""
+    typed, notations = typed_operands(table, predicate), _infer_notations(table, predicate)
+    for side, operand in enumerate((predicate.left, predicate.right)):
+        if typed and operand.column >= 0:
+            continue
+        normalize = _normalizer(table, predicate, operand, notations[side])
+        if operand.column < 0:
+            value = operand.constant
+            key = normalize(value)
+            # A constant is written for its column, but may have been typed with a decimal point.
+            if re.fullmatch(r"[+-]?\d+\.\d+", value) and (number := number_of_key(key)) is not None:
+                yield _Reading(value, key, not math.isclose(number, float(value), rel_tol=ROUNDING_MAX))
+            else:
+                yield _Reading(value, key, notations[side].is_ambiguous(value))
+        else:
+            column = table.columns[operand.column]
+            for value in compress(column.values, ~column.is_null):
+                # That two columns share a notation is only a guess.
+                yield _Reading(value, normalize(value), column.typed is None and column.notation.is_ambiguous(value))
 
 
 def operand_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
@@ -189,7 +293,7 @@ def operand_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
 def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
     """Return each operand's notation. A constant, or a column that does not show its own, has that of the other."""
     left, right = (_own_notation(table, each) for each in (predicate.left, predicate.right))
-    in_utc = all(map(_has_zones, operand_values(table, predicate)))
+    in_utc = all(_has_zones(table, each) for each in (predicate.left, predicate.right))
     return [
         Notation(
             own.decimal or other.decimal or table.decimal,
@@ -202,10 +306,19 @@ def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
 
 
 def _own_notation(table: Table, operand: Operand) -> Notation:
-    return Notation() if operand.column < 0 else table.columns[operand.column].notation
+    if operand.column < 0:
+        return Notation()
+    column = table.columns[operand.column]
+    if column.typed is None:
+        return column.notation
+    notation = column.typed.notation
+    return notation if column.typed.is_spelt or not notation.decimal else Notation(".")
 
 
-def _has_zones(values: Sequence[str]) -> bool:
+def _has_zones(table: Table, operand: Operand) -> bool:
+    if (typed := _typed(table, operand)) is not None:
+        return typed.has_zone
+    values = (operand.constant,) if operand.column < 0 else table.columns[operand.column].values
     first = next(filter(None, map(parse_time, values)), None)
     return first is not None and first.tzinfo is not None
 
@@ -283,6 +396,10 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
 
 def _compare(table: Table, predicate: Predicate, left: Objects, right: Objects) -> Bits:
     name = predicate.name
+    if category_ranks(table, predicate):
+        ranks = {category: str(rank) for rank, category in enumerate(_category_order(table, predicate) or ())}
+        pairs = zip(left, right, strict=True)
+        return np.array([_ordered(name, ranks.get(a, ""), ranks.get(b, "")) for a, b in pairs], dtype=bool)
     if functions := [np.frompyfunc(functools.cache(each), 1, 1) for each in normalizers(table, predicate)]:
         left, right = np.asarray(functions[0](left), dtype=object), np.asarray(functions[1](right), dtype=object)
     if name == "EQ":

@@ -12,7 +12,7 @@ from threadpoolctl import threadpool_limits
 
 from synod.datasets.detection.canonical import CanonicalTable
 from synod.datasets.detection.consistency import RowCheck, withdraw_conflicts
-from synod.datasets.detection.constraints import parse, warn_of_guesses
+from synod.datasets.detection.constraints import parse
 from synod.datasets.detection.dependencies import Dependency, discover, present_codes
 from synod.datasets.detection.findings import Findings
 from synod.datasets.detection.isolation import isolated_errors
@@ -36,7 +36,7 @@ from synod.datasets.detection.stacking import (
 )
 from synod.datasets.detection.substitutions import Substitutions
 from synod.datasets.detection.table import Floats, Table
-from synod.datasets.detection.violations import enforce, find_violations
+from synod.datasets.detection.violations import enforce, find_violations, warn_of_ambiguities
 from synod.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
@@ -58,7 +58,7 @@ class Detector:
         self.table = Table.of(table)
         rules = parse(constraints or (), self.table.names)
         for rule in rules:
-            warn_of_guesses(self.table, rule)
+            warn_of_ambiguities(self.table, rule)
         self._rules = rules
         self._train()
 

@@ -1,4 +1,4 @@
-"""Finds numbers far outside their column's range, such as a temperature of 9999. This needs no label.
+"""Finds numbers and times far outside their column's range, such as a temperature of 9999. This needs no label.
 
 Distance alone would condemn the highest incomes. So an outlier must lie beyond a *gap* that the column's own tail
 cannot explain. In a Pareto tail, the logarithms of the two largest values are an exponentially distributed distance
@@ -7,11 +7,14 @@ apart. Hill's estimator gives the mean of that distance from the values below th
 
 from __future__ import annotations
 
+from datetime import UTC
 from typing import Final
 
 import numpy as np
 
+from synod.datasets.detection.cells import NUMERIC_SHARE_MIN, Column
 from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.notation import parse_time
 from synod.datasets.detection.predictions import Predictions
 from synod.datasets.detection.table import Floats, Ints, Table
 
@@ -40,17 +43,31 @@ CODE_DIGITS_MIN: Final = 5
 def flag_outliers(table: Table, labels: Labels, predictions: Predictions) -> None:
     """Raise the scores of outliers, unless their group in a dependency agrees with them."""
     for place, column in enumerate(table.columns):
-        if not column.is_numeric:
+        if (positions := _positions(column)) is None:
             continue
-        cells = column.numbers[column.codes]
+        cells = positions[column.codes]
         values, counts = np.unique(cells[~np.isnan(cells)], return_counts=True)
-        if counts.sum() < CELLS_MIN or _are_codes(column.values, column.numbers):
+        if counts.sum() < CELLS_MIN:
             continue
         confirmed = cells[labels.rows[(labels.columns == place) & (labels.wrong == 0)]]
         highest = _upper_bound(values, counts, confirmed)
         lowest = -_upper_bound(-values[::-1], counts[::-1], -confirmed)
         rows = ((cells > highest) | (cells < lowest)) & ~predictions.supported[place]
         predictions.probabilities[place, rows] = np.maximum(predictions.probabilities[place, rows], SCORE)
+
+
+def _positions(column: Column) -> Floats | None:
+    """Return each distinct value as a number or NaN, if the column holds measurements or times."""
+    if column.typed is not None and column.typed.family == "time":
+        return np.where(column.is_null, np.nan, column.typed.keys())
+    if column.is_numeric:
+        return None if _are_codes(column.values, column.numbers) else np.where(column.is_null, np.nan, column.numbers)
+    if column.typed is not None and column.typed.family == "number":  # declared, such as $1,200
+        return np.where(column.is_null, np.nan, np.nan_to_num(column.typed.keys(), posinf=np.nan, neginf=np.nan))
+    times = (parse_time(column.notation.normalize(value)) if value[:1].isdigit() else None for value in column.values)
+    seconds = np.array([np.nan if each is None else each.replace(tzinfo=UTC).timestamp() for each in times])
+    time_count = column.counts[~np.isnan(seconds)].sum()
+    return seconds if time_count and time_count >= NUMERIC_SHARE_MIN * column.counts[column.is_present].sum() else None
 
 
 def _are_codes(values: tuple[str, ...], numbers: Floats) -> bool:

@@ -12,22 +12,26 @@ import zipfile
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
+from importlib.util import find_spec
+from itertools import compress
 from pathlib import Path
 from typing import Any, Final
 
+from replica.extras import extra
 from replica.files.textfiles import read_text
 from synod.datasets.content.data import Data
 from synod.datasets.content.errors import NotATable, warn_about
-from synod.datasets.content.options import ReadOptions, Warn, is_parsed_type, read_options
+from synod.datasets.content.options import ReadOptions, Warn, declared_decimal, is_parsed_type, read_options
 from synod.datasets.content.tables.cells import float_fields, read_cells
 from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
-from synod.datasets.detection.cells import text
+from synod.datasets.detection.cells import Column, are_present, text
 from synod.datasets.detection.findings import Finding
 from synod.datasets.detection.label_reader import LabelReader
 from synod.datasets.detection.labels import NO, YES, Labels
 from synod.datasets.detection.notation import normalize_text
 from synod.datasets.detection.origin import read_origin
-from synod.datasets.detection.table import Table, TableError, declared_decimal, with_version_facts
+from synod.datasets.detection.table import Table, TableError, with_arrow_values, with_version_facts
+from synod.datasets.missing_values import MISSING
 from synod.datasets.simple_csv import CsvError, parse_csv
 
 CELLS_MAX: Final = 20_000_000
@@ -45,7 +49,7 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
         return _read_version(path)
     try:
         given = read_options(options)
-        names, rows, floats, file_format = read_cells(str(path), given, partial(warn_about, path), CELLS_MAX)
+        names, rows, floats, file_format, stored = read_cells(str(path), given, partial(warn_about, path), CELLS_MAX)
     except NotATable as error:
         raise TableError(str(error)) from None
     if not rows:
@@ -61,15 +65,63 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     table = table.with_floats((normalize_text(name), cells) for name, cells in floats.items())
     unparsed = frozenset(names if file_format in {"csv", "excel"} else ())
     table = replace(table, decimal=declared_decimal(given), unparsed=unparsed, missing=frozenset(given.missing or ()))
+    table = _with_file_values(table, stored, given)
     return _as_delimited_text(table) if file_format == "csv" else table
 
 
-def _read_version(data: Data) -> Table:
-    if (cells := len(data.schema.names) * len(data)) > CELLS_MAX:
+def _with_file_values(table: Table, stored: Any, options: ReadOptions) -> Table:
+    """Add the stored and declared types of a file that is not published, and its nulls."""
+    if stored is None:
+        table = replace(table, columns=tuple(_with_placeholders(each, table.missing) for each in table.columns))
+    else:
+        table = with_arrow_values(table, stored)
+    if not options.types or find_spec("pyarrow") is None:
+        return table
+    with extra("data"):
+        from synod.datasets.detection.typed_values import with_declared_values
+
+    # The point of a stored number is no thousands separator, whatever the declared type.
+    columns = (each if each.floats else with_declared_values(each, options.types) for each in table.columns)
+    return replace(table, columns=tuple(columns))
+
+
+def _with_placeholders(column: Column, declared: frozenset[str]) -> Column:
+    """Make the declared spellings null, and the placeholders that publishing makes null among numbers and dates."""
+    absent = compress(column.values, ~are_present(column.values))
+    return replace(column, nulls=declared | set(MISSING).intersection(absent))
+
+
+def read_columns(data: Data, names: list[str]) -> Table:
+    """Read some columns of a version for its constraints. The table lacks what only the detector needs."""
+    _require_size(data, len(names))
+    with extra("data"):
+        from synod.datasets.detection.typed_values import encode_column
+
+    verbatim, values = data._verbatim(), data.to_arrow(names)
+    if not len(values):
+        raise TableError("the table has no rows")
+    rows = values if verbatim is data else verbatim.to_arrow(names)
+    table = Table(tuple(encode_column(normalize_text(name), rows[name]) for name in names), len(rows))
+    table = with_arrow_values(table, values, data, is_spelt=verbatim is not data)
+    fractional = set(map(normalize_text, float_fields(rows.schema)))
+    table = table.with_floats(
+        (each.name, each.values) for each in table.columns if each.name in fractional and not each.typed
+    )
+    return with_version_facts(table, data)
+
+
+def _require_size(data: Data, columns: int) -> None:
+    if (cells := columns * len(data)) > CELLS_MAX:
         raise TableError(f"{data.name}: has {cells} cells, more than {CELLS_MAX}: use a split or a subset")
-    rows = data._verbatim().to_arrow()
+
+
+def _read_version(data: Data) -> Table:
+    _require_size(data, len(data.schema.names))
+    verbatim, values = data._verbatim(), data.to_arrow()
+    rows = values if verbatim is data else verbatim.to_arrow()
     columns = [[normalize_text(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([normalize_text(name) for name in rows.column_names], columns)
+    table = with_arrow_values(table, values, data, is_spelt=verbatim is not data)
     # The text of a parsed type, such as 1,200, is not the spelling of a float.
     parsed = {name for name, kind in data.options.types.items() if is_parsed_type(kind)} - float_fields(rows.schema)
     float_columns = set(map(normalize_text, float_fields(data.schema) - parsed))

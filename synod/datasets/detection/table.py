@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from importlib.util import find_spec
 from itertools import chain
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from synod.datasets.content.options import ReadOptions
+from replica.extras import extra
+from synod.datasets.content.options import declared_decimal
 from synod.datasets.detection.cells import FRACTIONAL, Column, text
 from synod.datasets.detection.notation import normalize_text, number_of_key
 
@@ -73,6 +75,7 @@ class Table:
         index = tuple(source.index) if hasattr(source, "iterrows") else ()
         if hasattr(source, "to_arrow") and not hasattr(source, "columns"):
             source = source.to_arrow()
+        original = source
         if hasattr(source, "to_pydict"):
             source = source.to_pydict()
         names = list(source.keys() if isinstance(source, Mapping) else source.columns)
@@ -83,6 +86,10 @@ class Table:
             columns.append(list(map(text, cells)))
             floats.append((str(name), _stored_floats(cells, columns[-1])))
         table = cls.from_cells(known, columns).with_floats(floats)
+        if hasattr(original, "to_pydict") and getattr(original, "num_columns", 0) == len(names):
+            table = with_arrow_values(table, original, version)
+        else:
+            table = replace(table, columns=tuple(map(_with_dtype, table.columns, (source[name] for name in names))))
         if not all(type(label) is int and label == row for row, label in enumerate(index)):
             table = replace(table, index=index)
         return table if version is None else with_version_facts(table, version)
@@ -125,11 +132,38 @@ def _stored_floats(cells: Sequence[Any], texts: Sequence[str]) -> Iterable[str]:
     return [value for cell, value in zip(cells, texts, strict=True) if isinstance(cell, FRACTIONAL)]
 
 
+def _with_dtype(column: Column, series: Any) -> Column:
+    """Add the types of a frame that the text of its cells does not show: narrow floats and ordered categories."""
+    kind = getattr(series, "dtype", "")
+    is_hidden = getattr(kind, "ordered", False) or str(kind).lower().startswith(("float32", "float16", "enum"))
+    if not is_hidden or find_spec("pyarrow") is None:
+        return column
+    with extra("data"):
+        from synod.datasets.detection.typed_values import with_series_values
+
+    return with_series_values(column, series)
+
+
+def with_arrow_values(table: Table, rows: Any, version: Any = None, *, is_spelt: bool = False) -> Table:
+    """Add the types and nulls of the same rows in Arrow. ``is_spelt`` says that the table has a file's own text."""
+    with extra("data"):
+        import pyarrow as pa
+
+        from synod.datasets.detection.typed_values import with_values
+
+    rows = rows if isinstance(rows, pa.Table) else pa.table(rows)
+    columns = zip(table.columns, rows.column_names, strict=True)
+    return replace(
+        table, columns=tuple(with_values(c, rows[name], version, name, is_spelt=is_spelt) for c, name in columns)
+    )
+
+
 def with_version_facts(table: Table, version: Any) -> Table:
     """Add what a version knows about its columns of text: their decimal mark, and the floats of a workbook."""
-    texts = (value for column in table.columns if not column.floats for value in column.values)
+    texts = (value for column in table.columns if not (column.floats or column.typed) for value in column.values)
     # The workbook is read again only if a cell of such a column is spelt as a float would be.
-    if any("." in value and repr(number_of_key(value)) == value for value in texts):
+    may_have_workbooks = version._joined_tables or version._base._table_manifest.format == "excel"
+    if may_have_workbooks and any("." in value and repr(number_of_key(value)) == value for value in texts):
         names = {normalize_text(name): name for name in table.names}
         table = table.with_floats(
             (names.get(normalize_text(name), name), cells) for name, cells in version._workbook_floats()
@@ -139,11 +173,6 @@ def with_version_facts(table: Table, version: Any) -> Table:
         if version._joined_tables
         else replace(table, decimal=declared_decimal(version._base._table_manifest.options))
     )
-
-
-def declared_decimal(options: ReadOptions) -> str:
-    """Return the decimal mark that read options state or imply, if any."""
-    return options.decimal or {".": ",", ",": "."}.get(options.thousands or "", "")
 
 
 def _restore(self: Table, state: list[Any]) -> None:

@@ -7,16 +7,15 @@ joins no other row, and has no order.
 
 from __future__ import annotations
 
-import operator
+import logging
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import numpy as np
 
-from synod.datasets.detection.cells import are_present
-from synod.datasets.detection.constraints import Constraint, Operand, Predicate, normalizers, operand_values
-from synod.datasets.detection.notation import number_of_key
+from synod.datasets.detection.comparisons import Comparison
+from synod.datasets.detection.constraints import Constraint, warn_of_guesses
 from synod.datasets.detection.table import Bits, Floats, Ints, Table
 
 PAIRS_MAX: Final = 100_000_000
@@ -24,15 +23,6 @@ PAIRS_MAX: Final = 100_000_000
 
 PAIRS_PER_CHUNK: Final = 1_000_000
 ROWS_SHOWN: Final = 5
-
-_OPERATORS: Final = {
-    "EQ": operator.eq,
-    "IQ": operator.ne,
-    "LT": operator.lt,
-    "GT": operator.gt,
-    "LTE": operator.le,
-    "GTE": operator.ge,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +51,27 @@ def find_violations(table: Table, constraints: Sequence[Constraint]) -> dict[Con
     return found
 
 
+def warn_of_ambiguities(table: Table, constraint: Constraint) -> None:
+    """Log `warn_of_guesses`, and a warning if the violations depend on how a typed column spells its values."""
+    warn_of_guesses(table, constraint)
+    equalities = (each for each in constraint.predicates if each.is_equality and not each.tests_missing)
+    compared = {operand.column for each in equalities for operand in (each.left, each.right)}
+    merged = tuple(each.without_spellings() if k in compared else each for k, each in enumerate(table.columns))
+    respelt = [old.name for old, new in zip(table.columns, merged, strict=True) if old is not new]
+    if not respelt:
+        return
+    by_text, _ = _blamed_rows(table, constraint, np.arange(table.rows))
+    by_value, _ = _blamed_rows(replace(table, columns=merged), constraint, np.arange(table.rows))
+    if not np.array_equal(by_text, by_value):
+        logging.getLogger("synod.datasets").warning(
+            "in the constraint %s, the column %r is compared as text, because it spells one value in two ways. By "
+            "value, %s would violate it. To compare the values, check the table's Parquet export",
+            constraint.text,
+            respelt[0],
+            Violation(constraint.text, tuple(by_value.tolist())).summary(),
+        )
+
+
 def enforce(table: Table, constraint: Constraint, probabilities: Floats, labelled: Bits, threshold: float) -> None:
     """Raise the most suspect cell to the threshold in each violation that no wrong cell explains.
 
@@ -87,25 +98,35 @@ def _describe(constraint: Constraint, names: Sequence[str]) -> str:
 def _blamed_rows(table: Table, constraint: Constraint, among: Ints) -> tuple[Ints, bool]:
     """Return the violating rows of a part of the table, and whether all pairs were compared."""
     joins = [each.left.column for each in constraint.predicates if each.joins]
-    comparisons = [_Comparison(table, each) for each in constraint.predicates if not each.joins]
+    comparisons = [Comparison(table, each) for each in constraint.predicates if not each.joins]
     if not constraint.pairs:
         return among[_hold(comparisons, among, among)], True
     for column in (table.columns[each] for each in joins):
-        among = among[are_present(column.values)[column.codes[among]]]
+        among = among[column.is_present[column.codes[among]]]
     if not len(among):
         return among, True
     # Equal rows are compared once. They are sorted by their join columns, so each group is contiguous.
-    codes = np.column_stack([table.columns[each].codes[among] for each in (*joins, *sorted(constraint.columns))])
-    distinct, first, inverse, counts = np.unique(
-        codes, axis=0, return_index=True, return_inverse=True, return_counts=True
-    )
-    begins = np.append(True, (np.diff(distinct[:, : len(joins)], axis=0) != 0).any(axis=1))
+    groups = _refine(np.zeros(len(among), np.int64), table, joins, among)
+    codes = _refine(groups, table, sorted(constraint.columns.difference(joins)), among)
+    _, first, inverse, counts = np.unique(codes, return_index=True, return_inverse=True, return_counts=True)
+    begins = np.append(True, np.diff(groups[first]) != 0)
     others = [each for each in constraint.predicates if not each.joins]
-    if constraint.symmetric and [each.name for each in others] == ["IQ"]:
+    if not others:  # a rule of uniqueness
+        blamed, complete = counts > 1, True
+    elif constraint.symmetric and [each.name for each in others] == ["IQ"]:
         blamed, complete = _minorities(begins, counts), True
     else:
         blamed, complete = _most_conflicting(comparisons, among[first], begins, counts)
     return among[blamed[inverse.ravel()]], complete
+
+
+def _refine(groups: Ints, table: Table, columns: Sequence[int], rows: Ints) -> Ints:
+    """Divide groups of rows by their values in more columns. The new numbers keep the order of the old ones."""
+    for column in (table.columns[each] for each in columns):
+        if groups.max() >= table.rows:  # renumbered, so that the product cannot overflow
+            groups = np.unique(groups, return_inverse=True)[1]
+        groups = groups * len(column.values) + column.equality_codes[column.codes[rows]]
+    return groups
 
 
 def _minorities(begins: Bits, counts: Ints) -> Bits:
@@ -115,7 +136,7 @@ def _minorities(begins: Bits, counts: Ints) -> Bits:
     return np.asarray(~is_top | (np.bincount(groups, is_top)[groups] > 1))
 
 
-def _most_conflicting(comparisons: list[_Comparison], rows: Ints, begins: Bits, counts: Ints) -> tuple[Bits, bool]:
+def _most_conflicting(comparisons: list[Comparison], rows: Ints, begins: Bits, counts: Ints) -> tuple[Bits, bool]:
     groups = np.cumsum(begins) - 1
     starts, sizes = np.flatnonzero(begins)[groups], np.bincount(groups)[groups]
     complete = bool(sizes.sum() <= PAIRS_MAX)
@@ -141,38 +162,8 @@ def _most_conflicting(comparisons: list[_Comparison], rows: Ints, begins: Bits, 
     return blamed, complete
 
 
-def _hold(comparisons: list[_Comparison], first: Ints, second: Ints) -> Bits:
+def _hold(comparisons: list[Comparison], first: Ints, second: Ints) -> Bits:
     found = np.ones(len(first), bool)
     for comparison in comparisons:
         found[found] = comparison.holds(first[found], second[found])
     return found
-
-
-class _Comparison:
-    """A predicate, evaluated for many rows or pairs at once. Numbers are ordered as numbers, and all else as text."""
-
-    def __init__(self, table: Table, predicate: Predicate) -> None:
-        self._table, self._predicate = table, predicate
-        texts = operand_values(table, predicate)
-        for side, normalize in enumerate(normalizers(table, predicate)):
-            texts[side] = tuple(map(normalize, texts[side]))
-        ranks = {text: rank for rank, text in enumerate(sorted({*texts[0], *texts[1]}))}
-        self._ranks = [np.array([ranks[text] for text in each]) for each in texts]
-        self._is_present = [are_present(each) for each in texts]
-        numbers = [list(map(number_of_key, each)) for each in texts]
-        self._is_number = [np.array([number is not None for number in each]) for each in numbers]
-        self._numbers = [np.array(each, float) for each in numbers]
-
-    def holds(self, first: Ints, second: Ints) -> Bits:
-        left, right = (self._codes(each, first, second) for each in (self._predicate.left, self._predicate.right))
-        compare, ranks = _OPERATORS[self._predicate.name], (self._ranks[0][left], self._ranks[1][right])
-        if self._predicate.name in {"EQ", "IQ"}:
-            return np.asarray(compare(*ranks))
-        as_text = compare(*ranks) & self._is_present[0][left] & self._is_present[1][right]
-        numeric = self._is_number[0][left] & self._is_number[1][right]
-        return np.asarray(np.where(numeric, compare(self._numbers[0][left], self._numbers[1][right]), as_text))
-
-    def _codes(self, operand: Operand, first: Ints, second: Ints) -> Ints:
-        if operand.column < 0:
-            return np.zeros(len(first), np.int64)
-        return self._table.columns[operand.column].codes[second if operand.side else first]

@@ -38,7 +38,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         ContentError: The data cannot be read, or only one version is a table.
     """
     with extra("data"):
-        from synod.datasets.exploration.overlap import SplitContents
+        from synod.datasets.exploration.overlap import find_moved, find_shared
         from synod.datasets.exploration.sample_table import SampleTable
         from synod.datasets.exploration.workspace import open_workspace
 
@@ -64,11 +64,9 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         counts, found = comparison.by_key(keys, examples) if keys else comparison.by_content(examples)
         overlaps: dict[str, Any] = {}
         if content := _intersection(new.content(), old.content()):
-            earlier = SplitContents(space, "old_splits", old.splits, content, other=new.schema)
-            later = SplitContents(space, "new_splits", new.splits, content, other=old.schema)
-            overlaps["shared_before"], _ = earlier.shared(0)
-            overlaps["shared_after"], overlaps["leaked_samples"] = later.shared(examples)
-            overlaps["moved"], overlaps["moved_samples"] = later.moved_from(earlier, examples)
+            overlaps["shared_before"], _ = find_shared(space, old, content, 0)
+            overlaps["shared_after"], overlaps["leaked_samples"] = find_shared(space, new, content, examples)
+            overlaps["moved"], overlaps["moved_samples"] = find_moved(space, old, new, content, examples)
     return Diff(
         before=before.name,
         after=after.name,

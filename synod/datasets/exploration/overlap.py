@@ -3,11 +3,53 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import combinations, product
 from typing import Any
 
 from synod.datasets.exploration.results import Duplicate, Overlap, Sample
 from synod.datasets.exploration.sample_table import SampleTable
 from synod.datasets.exploration.workspace import Workspace
+
+Overlaps = tuple[tuple[Overlap, ...], tuple[Duplicate, ...]]
+"""The overlap of each pair of splits, and the first samples of each overlap."""
+Pairs = Sequence[tuple[str, str]]
+
+
+def find_shared(space: Workspace, samples: SampleTable, content: Sequence[str], limit: int) -> Overlaps:
+    """Find the samples that two splits of a version share."""
+    return _compare(space, samples, samples, list(combinations(samples.splits, 2)), content=content, limit=limit)
+
+
+def find_moved(space: Workspace, old: SampleTable, new: SampleTable, content: Sequence[str], limit: int) -> Overlaps:
+    """Find the samples that an earlier version has in a split of another name."""
+    pairs = [(first, second) for first, second in product(old.splits, new.splits) if first != second]
+    return _compare(space, old, new, pairs, content=content, limit=limit)
+
+
+def _compare(
+    space: Workspace, old: SampleTable, new: SampleTable, pairs: Pairs, *, content: Sequence[str], limit: int
+) -> Overlaps:
+    """Compare each pair of splits on the columns in which both have values: a test file may lack the target."""
+    by_columns: dict[tuple[str, ...], list[tuple[str, str]]] = {}
+    for first, second in pairs:
+        empty = old.splits[first].empty_columns | new.splits[second].empty_columns
+        columns = tuple(name for name in content if name not in empty) or tuple(content)
+        by_columns.setdefault(columns, []).append((first, second))
+    overlaps: list[Overlap] = []
+    named: list[Duplicate] = []
+    for columns, group in by_columns.items():
+        firsts, seconds = {name: old.splits[name] for name, _ in group}, {name: new.splits[name] for _, name in group}
+        if old is new:
+            earlier = later = SplitContents(space, "splits", firsts | seconds, columns, other=new.schema)
+        else:
+            earlier = SplitContents(space, "old_splits", firsts, columns, other=new.schema)
+            later = SplitContents(space, "new_splits", seconds, columns, other=old.schema)
+        found, samples = later.overlaps(earlier, group, limit)
+        overlaps += found
+        named += samples
+        space.drop(*{earlier.table, later.table})
+    ranks = {pair: rank for rank, pair in enumerate(pairs)}
+    return tuple(sorted(overlaps, key=lambda each: ranks[each.first, each.second])), tuple(named)
 
 
 class SplitContents:
@@ -31,33 +73,20 @@ class SplitContents:
         count = sum(self.counts.values()) - distinct
         return count, self._name(self, "earlier.position < later.position", limit) if count else ()
 
-    def shared(self, limit: int) -> tuple[tuple[Overlap, ...], tuple[Duplicate, ...]]:
-        """Return the overlap of each pair of splits, and the first samples of each overlap."""
-        if len(self.counts) < 2:
-            return (), ()
-        return self._overlaps(self, "earlier.split < later.split", limit)
-
-    def moved_from(self, earlier: SplitContents, limit: int) -> tuple[tuple[Overlap, ...], tuple[Duplicate, ...]]:
-        """Like `shared`, for the samples that another version has in a split of another name."""
-        if not self.counts or not earlier.counts:
-            return (), ()
-        numbers = {name: number for number, name in enumerate(earlier.counts)}
-        namesakes = [numbers.get(name, -1) for name in self.counts]
-        return self._overlaps(earlier, f"earlier.split <> {namesakes}[later.split + 1]", limit)
-
     def _matches(self, earlier: SplitContents, condition: str) -> str:
         return (
             f"FROM (SELECT split, content, min(position) AS position FROM {earlier.table} GROUP BY ALL) earlier "
             f"JOIN {self.table} later USING (content) WHERE {condition}"
         )
 
-    def _overlaps(
-        self, earlier: SplitContents, condition: str, limit: int
-    ) -> tuple[tuple[Overlap, ...], tuple[Duplicate, ...]]:
+    def overlaps(self, earlier: SplitContents, pairs: Pairs, limit: int) -> Overlaps:
+        """Compare some pairs of a split of ``earlier`` and one of these."""
+        first, second = list(earlier.counts), list(self.counts)
+        numbers = [first.index(one) * len(second) + second.index(other) for one, other in pairs]
+        condition = f"earlier.split * {len(second)} + later.split IN ({', '.join(map(str, numbers))})"
         found = self._space.rows(
             f"SELECT earlier.split, later.split, count(*) {self._matches(earlier, condition)} GROUP BY ALL ORDER BY ALL"
         )
-        first, second = list(earlier.counts), list(self.counts)
         overlaps = tuple(Overlap(first[one], second[other], count) for one, other, count in found)
         return overlaps, self._name(earlier, condition, limit) if found else ()
 

@@ -41,7 +41,7 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
     """
     with extra("data"):
         from synod.datasets.exploration.column_groups import column_groups
-        from synod.datasets.exploration.overlap import SplitContents
+        from synod.datasets.exploration.overlap import SplitContents, find_shared
         from synod.datasets.exploration.sample_table import SampleTable
         from synod.datasets.exploration.workspace import open_workspace
 
@@ -55,8 +55,7 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         whole = SplitContents(space, "whole", {"": samples}, content, other=schema)
         duplicates, duplicate_samples = whole.duplicates(examples)
         space.drop(whole.table)
-        splits = SplitContents(space, "splits", samples.splits, content, other=schema)
-        shared, leaked_samples = splits.shared(examples)
+        shared, leaked_samples = find_shared(space, samples, content, examples)
         classes, label_counts = {}, {}
         for name, split in {"": samples, **samples.splits}.items() if label else ():
             classes[name], label_counts[name] = _count_classes(space, split, label)
@@ -69,11 +68,12 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         columns=tuple(columns),
         label=label,
         classes=classes,
-        splits=splits.counts,
+        splits={name: len(split.data) for name, split in samples.splits.items()},
         shared=shared,
         duplicate_samples=duplicate_samples,
         leaked_samples=leaked_samples,
         label_counts=label_counts,
+        empty_columns=samples.empty_by_split(content),
     )
 
 
@@ -103,8 +103,6 @@ def _stored(column: str, kind: Any) -> str:
 
     if _is_opaque(kind):
         return f"CASE WHEN {column} IS NOT NULL THEN {hashed(column, kind)} END"
-    if pa.types.is_floating(plain_type(kind)):
-        return f"CASE WHEN NOT isnan({column}) THEN {column} END"
     if pa.types.is_string(plain_type(kind)):
         # The hash keeps long texts apart, and follows the part that is shown.
         long = f"left({column}, {TEXT_CHARACTERS_MAX}) || hash({column})"

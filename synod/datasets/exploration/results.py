@@ -86,6 +86,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The first samples of each overlap in `shared`."""
     label_counts: dict[str, int] = {}
     """By split, the sum of all classes. It exceeds the samples if each has a list of labels, as for its boxes."""
+    empty_columns: dict[str, tuple[str, ...]] = {}
+    """By split, the columns that only other splits have values in. It is compared with them without these columns."""
 
 
 class SampleChange(msgspec.Struct, frozen=True):

@@ -13,6 +13,7 @@ from synod.datasets.content import ContentError, Data, File
 from synod.datasets.content.manifest import PATH
 from synod.datasets.content.tables.frames import periods_as_text
 from synod.datasets.content.tables.joins import SPLIT_COLUMNS
+from synod.datasets.content.tables.values import has_values
 from synod.datasets.exploration.column_groups import column_groups
 from synod.datasets.exploration.results import Sample, Unit
 from synod.datasets.reports import shorten
@@ -78,6 +79,25 @@ class SampleTable:
         values = [name for name in own if name not in self.key]
         inputs = [name for name in values if name != label and name.lower() not in (*LABEL_COLUMNS, SPLIT_COLUMNS[0])]
         return inputs or own
+
+    @functools.cached_property
+    def empty_columns(self) -> set[str]:
+        """The columns without any value, such as the target that a test file lacks."""
+        found: set[str] = set()
+        for group in column_groups(self.schema.names) if self.is_columnar else [self.schema.names]:
+            empty = group
+            for batch in self.batches(group):
+                empty = [name for name in empty if not has_values(batch.column(name))]
+                if not empty:
+                    break
+            found.update(empty)
+        return found
+
+    def empty_by_split(self, columns: Sequence[str]) -> dict[str, tuple[str, ...]]:
+        """Return for each split those of its `empty_columns` in which another split has values."""
+        used = [name for name in columns if any(name not in each.empty_columns for each in self.splits.values())]
+        found = {split: tuple(n for n in used if n in each.empty_columns) for split, each in self.splits.items()}
+        return {split: names for split, names in found.items() if names}
 
     def require(self, columns: Iterable[str]) -> None:
         """Raise `ContentError` if a column is missing."""

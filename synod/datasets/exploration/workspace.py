@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from synod.datasets.content import ContentError
+from synod.datasets.content.tables.values import plain_values
 from synod.datasets.exploration.column_groups import COLUMNS_MAX, ColumnSpill, column_groups
 from synod.datasets.exploration.sample_table import SampleTable
 from synod.datasets.missing_values import MISSING
@@ -160,6 +161,10 @@ def comparable(expression: str, one: Any, other: Any) -> str:
             f"CASE WHEN abs({expression}::DOUBLE) BETWEEN {2**53} AND 1e30 THEN {expression}::HUGEINT::VARCHAR "
             f"ELSE ({expression}::DOUBLE + 0.0)::VARCHAR END"
         )
+    if set(kinds) == {pa.float32(), pa.float64()}:
+        # A float32 equals the double that it shows, as in its CSV export, and the double that it widens to.
+        single = f"TRY_CAST({expression} AS FLOAT)"
+        return f"CASE WHEN {single}::DOUBLE = {expression} THEN {single}::VARCHAR::DOUBLE ELSE {expression} END"
     if all(map(is_number, kinds)):
         return f"{expression}::DOUBLE"
     if all(pa.types.is_timestamp(kind) or pa.types.is_date(kind) for kind in kinds):
@@ -209,7 +214,7 @@ def plain_type(kind: Any) -> Any:
 
 
 def _supported(column: Any) -> Any:
-    return column if (kind := plain_type(column.type)) == column.type else column.cast(kind)
+    return plain_values(column if (kind := plain_type(column.type)) == column.type else column.cast(kind))
 
 
 def _coalesced(batches: Iterator[Any], bytes_min: int = 8 << 20) -> Iterator[Any]:

@@ -43,7 +43,7 @@ class DelimitedText:
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `FormatConnector`."""
-        columns, text = TextColumns(options), options.format == "text"
+        columns, text = TextColumns(options, warn), options.format == "text"
         dialects: dict[Dialect, int] = {}
         entries = []
         for file in files:
@@ -58,6 +58,7 @@ class DelimitedText:
                     dialect = _infer_types(file, dialect, rows, columns)
             entries.append((dialects.setdefault(dialect, len(dialects)), rows))
         kinds = resolve_types(columns.inferences, semicolons=any(each.separator == ";" for each in dialects))
+        columns.warn_of_lists(kinds, is_comma_separated=any(each.names and each.separator == "," for each in dialects))
         form = {"columns": list(kinds.items()), "dialects": list(dialects), "files": entries}
         form_options = {"thousands": options.thousands, "text": text, "declared": list(options.types)}
         if options.missing:

@@ -11,7 +11,13 @@ import pyarrow as pa
 from synod.datasets.content.connectors.registry import FileWarn, Form
 from synod.datasets.content.connectors.schemas import make_batch
 from synod.datasets.content.connectors.text_columns import TextColumns, text_batches
-from synod.datasets.content.connectors.type_inference import TYPES, blank_out, convert_column, resolve_types
+from synod.datasets.content.connectors.type_inference import (
+    TYPES,
+    WORKBOOK_PATTERNS,
+    blank_out,
+    convert_column,
+    resolve_types,
+)
 from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
@@ -30,7 +36,9 @@ class Excel:
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `FormatConnector`."""
         # A workbook stores numbers in binary, whichever decimal mark it displays.
-        columns = TextColumns(ReadOptions(decimal=".", types=options.types, missing=options.missing))
+        columns = TextColumns(
+            ReadOptions(decimal=".", types=options.types, missing=options.missing), warn, WORKBOOK_PATTERNS
+        )
         drop_empty = options.empty_rows == "drop"
         entries, rows = [], []
         text: set[str] = set()

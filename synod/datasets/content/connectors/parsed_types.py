@@ -12,21 +12,26 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from synod.datasets.content.connectors.integer_times import YEAR_MIN, restore_zeros
 from synod.datasets.missing_values import MISSING
 
 NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
+
+DECIMAL_MARKS: Final = {"number": ".", "number_comma": ","}
 
 # Groups of two digits are India's, as in 12,34,567.
 _NUMBER: Final = r"^-?((\d+|[1-9]\d{0,2}(G\d{3})+|[1-9]\d?(G\d\d)+G\d{3})(M\d*)?|M\d+)([eE][-+]?\d{1,3})?$|^-?inf$"
 _SEPARATORS: Final = {"number": "[, '\u2019]", "number_comma": "[. '\u2019]"}
 NUMBER_PATTERNS: Final = {
-    kind: _NUMBER.replace("G", _SEPARATORS[kind]).replace("M", mark)
-    for kind, mark in (("number", r"\."), ("number_comma", ","))
+    kind: _NUMBER.replace("G", _SEPARATORS[kind]).replace("M", re.escape(mark)) for kind, mark in DECIMAL_MARKS.items()
 }
 """By type, the cells that it reads, once `normalize_numbers` has rewritten them."""
 
 _CURRENCIES: Final = "$\u20ac\u00a3\u00a5\u20b9"
+_DASH_FOR_CENTS: Final = "([0-9][.,])[-\u2212\u2013\u2014]{1,2}([^0-9]*)$"
+"""A dash directly after the decimal mark is no minus: 12,- is twelve and no cents."""
 _REWRITES: Final = (
+    (_DASH_FOR_CENTS, r"\1\2"),
     ("[\u2212\u2013]", "-"),
     (rf"^([-+(]?)[{_CURRENCIES}] *", r"\1"),
     (rf" *[{_CURRENCIES}%]([-)]?)$", r"\1"),
@@ -34,7 +39,6 @@ _REWRITES: Final = (
     (r"^(.+)-$", r"-\1"),
     (r"^\+([^-])", r"\1"),
 )
-_YEAR_MIN: Final = 1000
 _OVERFLOW_DAYS_MAX: Final = 3
 
 
@@ -49,8 +53,7 @@ def parsed_arrow_type(kind: str) -> Any:
 
 def parse_column(cells: Any, kind: str) -> Any:
     """Convert text to a parsed type. Placeholders become null. Raises `ArrowInvalid`, which names a cell."""
-    cells = pc.utf8_trim_whitespace(cells.cast(pa.string()))
-    cells = pc.if_else(pc.is_in(cells, NULL_VALUES), pa.scalar(None, pa.string()), cells)
+    cells = trim_cells(cells)
     if kind in NUMBER_PATTERNS:
         cells = plain_numbers(cells, kind)
     elif kind == "timestamptz":
@@ -58,8 +61,19 @@ def parse_column(cells: Any, kind: str) -> Any:
         cells = pc.replace_substring(cells, " UTC", "Z")
         cells = pc.replace_substring_regex(cells, r"(\.\d{6})0+([-+Z])", r"\1\2")
     else:
-        cells = _parse_times(cells, kind)
+        cells = _parse_times(restore_zeros(cells, kind), kind)
     return cells.cast(parsed_arrow_type(kind))
+
+
+def trim_cells(cells: Any) -> Any:
+    """Return cells as text without surrounding spaces. Placeholders become null."""
+    cells = pc.utf8_trim_whitespace(cells.cast(pa.string()))
+    return pc.if_else(pc.is_in(cells, NULL_VALUES), pa.scalar(None, pa.string()), cells)
+
+
+def has_dash_for_cents(cells: Any) -> Any:
+    """Return which numbers are written like 12,-."""
+    return pc.match_substring_regex(pc.utf8_normalize(cells, "NFKC"), _DASH_FOR_CENTS)
 
 
 def normalize_numbers(cells: Any) -> Any:
@@ -96,7 +110,7 @@ def suggest_type(cells: Any, declared: str) -> str:
 def _parse_times(cells: Any, time_format: str) -> Any:
     times = pc.strptime(cells, time_format, "us", error_is_null=True)
     # Arrow's parser is lenient: it reads 24 as the year 24, and 31 February as 3 March.
-    _require_all(cells, pc.fill_null(pc.greater_equal(pc.year(times), _YEAR_MIN), False), time_format)
+    _require_all(cells, pc.fill_null(pc.greater_equal(pc.year(times), YEAR_MIN), False), time_format)
     for cell in pc.unique(cells.filter(pc.less_equal(pc.day(times), _OVERFLOW_DAYS_MAX))).to_pylist():
         try:
             datetime.strptime(cell, time_format)  # noqa: DTZ007 - only validates

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from synod.datasets.content.connectors.type_inference import TypeInference
+from synod.datasets.content.connectors.registry import FileWarn
+from synod.datasets.content.connectors.type_inference import COMMA, PATTERNS, TypeInference
+from synod.datasets.content.delimited.headers import fill_names
 from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
@@ -24,11 +26,12 @@ def text_batches(names: Sequence[str], rows: Iterable[list[str]]) -> Iterator[An
 
 
 class TextColumns:
-    """The columns of a table's files. Files of one split must agree; a test split may lack the label."""
+    """The columns of a table's files. A column is null in the rows of a file that lacks it."""
 
-    def __init__(self, options: ReadOptions) -> None:
-        self._options = options
-        self._first: dict[str, tuple[str, Sequence[str]]] = {}
+    def __init__(self, options: ReadOptions, warn: FileWarn, patterns: dict[str, str] = PATTERNS) -> None:
+        self._options, self._warn, self._patterns = options, warn, patterns
+        self._previous: dict[str, tuple[str, Sequence[str]]] = {}
+        """By split, the last file and its columns."""
         self.inferences: dict[str, TypeInference] = {}
 
     def add(self, file: TableFile, names: Sequence[str]) -> None:
@@ -36,12 +39,30 @@ class TextColumns:
         if len(set(names)) < len(names):
             duplicates = ", ".join(sorted({name for name in names if names.count(name) > 1}))
             raise NotATable(f"{file.name}: two columns are called {duplicates}: rename one, or set names and header")
-        other, expected = self._first.setdefault(file.split, (file.name, names))
-        if set(names) != set(expected):
-            raise NotATable(f"{file.name} has the columns {list(names)}, and {other} has {list(expected)}")
+        self._compare(file.name, names, *self._previous.get(file.split, (file.name, names)))
+        self._previous[file.split] = file.name, names
         for name in names:
             if name not in self.inferences:
-                self.inferences[name] = TypeInference(name, self._options)
+                self.inferences[name] = TypeInference(name, self._options, self._patterns)
+
+    def _compare(self, file: str, names: Sequence[str], other: str, expected: Sequence[str]) -> None:
+        """A file may add columns or lack some. One that does both has renamed a column, or is another table."""
+        added, lacking = set(names) - set(expected), set(expected) - set(names)
+        is_unnamed = tuple(names) == fill_names([""] * len(names))  # nothing then says which column is the new one
+        if (added and lacking) or (is_unnamed and (added or lacking)):
+            raise NotATable(
+                f"{file} has the columns {list(names)}, and {other} has {list(expected)}: give the same columns the "
+                "same names, or publish the files separately"
+            )
+        if lacking:
+            self._warn(file, f"lacks the columns {sorted(lacking)} of {other}, which are null in its rows")
+
+    def warn_of_lists(self, kinds: dict[str, str], *, is_comma_separated: bool) -> None:
+        """Warn of decimal commas in a table whose separator or other numbers suggest a decimal point."""
+        if is_comma_separated or "double" in kinds.values():
+            for name, kind in kinds.items():
+                if kind == COMMA and (message := self.inferences[name].describe_possible_lists()):
+                    self._warn("", message)
 
     def observe(self, file: TableFile, batches: Iterable[Any]) -> int:
         """Infer types from batches of strings; return the number of rows."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+import shlex
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from typing import Any, Final
@@ -17,7 +18,7 @@ import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
 from synod.datasets.content.errors import NotATable
-from synod.datasets.content.options import ReadOptions, is_parsed_type
+from synod.datasets.content.options import ReadOptions, declared_decimal, is_parsed_type
 
 COMMA: Final = "comma"
 """The pseudo-type of numbers with a decimal comma."""
@@ -44,12 +45,16 @@ PATTERNS: Final = {
     "timestamp": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?$",
 }
 
+WORKBOOK_PATTERNS: Final = PATTERNS | {"timestamp": f"{PATTERNS['timestamp']}|{PATTERNS['date32']}"}
+"""A workbook whose times are all midnight gives dates, which belong with the times of the table's other workbooks."""
+
 DISTINCT_VALUES_MAX: Final = 10_000
 """A column with more distinct decimals holds measurements, not versions or codes."""
 
 MINOR_VERSION_MAX: Final = 40
 
 _GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
+_LIST: Final = re.compile(r"-?\d+,(0|[1-9]\d*)")
 _CODE_NAME: Final = re.compile(
     r"(?i)(^|[^a-z])(version|ver|release|firmware|code|id|icd|section|chapter|clause)s?[-_ .]?(\d*|no|nr|num|number)$"
 )
@@ -79,21 +84,24 @@ def _all_match(cells: Any, pattern: str) -> bool:
 class TypeInference:
     """Tracks the candidate types of one column, given the cells seen so far."""
 
-    def __init__(self, name: str, options: ReadOptions) -> None:
+    def __init__(self, name: str, options: ReadOptions, patterns: dict[str, str] = PATTERNS) -> None:
+        self._patterns = patterns
         self._name, self._thousands = name, options.thousands
         self._missing = options.missing or ()
         self._words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)
-        self._decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "")
+        self._decimal = declared_decimal(options)
         self._declared = options.types.get(name)
         if self._declared and is_parsed_type(self._declared):
             self._declared = "string"
-        excluded = {".": COMMA, ",": "double"}.get(self._decimal or "")
+        excluded = {".": COMMA, ",": "double"}.get(self._decimal)
         self._candidates = [] if self._declared else [each for each in PATTERNS if each != excluded]
         self._seen = False
         self._grouped = True
         """Every cell could be an integer with a thousands separator."""
         self._distinct: set[str] | None = set()
         """The distinct cells, while they are few."""
+        self._last_cells: set[str] = set()
+        """What `_distinct` held when they became too many."""
 
     def observe(self, cells: Any) -> None:
         """Narrow the candidates with more cells. Raises `NotATable` if they do not fit a declared type."""
@@ -111,7 +119,7 @@ class TypeInference:
             return
         cells, self._seen = _strip_thousands(cells, self._thousands), True
         for sample in (cells[:16], cells):  # a short prefix rules out most candidates cheaply
-            self._candidates = [each for each in self._candidates if _all_match(sample, PATTERNS[each])]
+            self._candidates = [each for each in self._candidates if _all_match(sample, self._patterns[each])]
         if not self._candidates:
             return
         if self._candidates[0] in {"date32", "timestamp"}:
@@ -134,12 +142,24 @@ class TypeInference:
             distinct = pc.unique(cells)
             self._distinct.update(distinct[: DISTINCT_VALUES_MAX + 1].to_pylist())
             if len(self._distinct) > DISTINCT_VALUES_MAX:
-                self._distinct = None
+                self._last_cells, self._distinct = self._distinct, None
 
     @property
     def decimal_mark(self) -> str | None:
         """The decimal mark, if the column has one that cannot be a thousands separator."""
         return None if self._grouped or not self._candidates else {"double": ".", COMMA: ","}.get(self._candidates[0])
+
+    def describe_possible_lists(self) -> str | None:
+        """Return a warning if a decimal comma was only inferred, and every cell could be a list, such as 1,10."""
+        cells = sorted(each for each in self._distinct or self._last_cells if "," in each)
+        if self._decimal or not cells or not all(map(_LIST.fullmatch, cells)):
+            return None
+        text, number = (shlex.quote(f"{self._name}={kind}") for kind in ("string", "number_comma"))
+        return (
+            f"in the column {self._name!r}, {cells[0]!r} is read as the number {float(cells[0].replace(',', '.'))}, "
+            f"but may be a list. To keep the text, set the option types: --type {text}. To confirm the numbers, pass "
+            f"--type {number}, or set the option decimal"
+        )
 
     def resolve(self, *, continental: bool) -> str:
         """Return the column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands."""

@@ -26,9 +26,10 @@ from synod.datasets.content.layouts.splits import (
     splits_by_name,
 )
 from synod.datasets.content.manifest import (
+    CORRECTED_LAYOUT,
     LABELLED_LAYOUT,
-    LAYOUT,
     MEDIA_LAYOUT,
+    PARSED_LAYOUT,
     UNLABELLED_LAYOUT,
     File,
     Manifest,
@@ -137,8 +138,10 @@ def describe(
 
 
 def _lowest_layout(options: ReadOptions, samples: SampleLayout | None = None) -> int:
+    if samples is not None and samples.metadata is not None and samples.metadata.layout == CORRECTED_LAYOUT:
+        return CORRECTED_LAYOUT
     if any(map(is_parsed_type, options.types.values())):
-        return LAYOUT
+        return PARSED_LAYOUT
     if options.missing is not None or (samples is not None and (samples.listed or samples.companions)):
         return MEDIA_LAYOUT
     return UNLABELLED_LAYOUT if options.labels is None and samples is None else LABELLED_LAYOUT
@@ -268,7 +271,7 @@ def _describe_table(
         manifest = replace(manifest, layout=max(manifest.layout, LABELLED_LAYOUT))
     manifest = replace(manifest, format=selection.format, form=form, table=layout)
     table = Table(manifest, open_file)
-    table.check(warnings.add)
+    manifest = replace(manifest, layout=table.check(warnings.add))
     for message in table.text_warnings():
         warnings.add("", message)
     return manifest

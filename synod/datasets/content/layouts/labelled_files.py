@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from replica.extras import extra
 from synod.datasets.content.layouts.class_directories import ClassLabels
 from synod.datasets.content.layouts.file_references import resolve_references
-from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.manifest import VALUE_RULES, File, Manifest, SampleLayout
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
 from synod.datasets.content.samples import FileSamples, Rows, Transform
@@ -107,4 +107,4 @@ def _materialize(fileset: FileSet, metadata: Manifest) -> Path:
             for batch in table.batches(table.schema.names):
                 writer.write_batch(batch)
 
-    return fileset.cache.derived(repr((fileset.cache_key, msgspec.json.encode(metadata))), write)
+    return fileset.cache.derived(repr((VALUE_RULES, fileset.cache_key, msgspec.json.encode(metadata))), write)

@@ -11,8 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from replica.extras import extra
 from replica.files.scratch_files import scratch_file
-from synod.datasets.content.connectors.registry import connector_class
+from synod.datasets.content.connectors.registry import FormatConnector, connector_class
 from synod.datasets.content.delimited.detection import detect
 from synod.datasets.content.delimited.dialect import read_rows
 from synod.datasets.content.errors import NotATable
@@ -33,6 +34,8 @@ class Cells(NamedTuple):
     floats: dict[str, set[str]]
     """By column, the cells that the file stores as fractional numbers, or that the option ``types`` declares so."""
     file_format: str
+    stored: Any = None
+    """The Arrow table, if the format stores types."""
 
 
 def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> Cells:
@@ -46,7 +49,7 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
         file = TableFile(file_name(location), partial(open, path, "rb"))
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
-        dialect = None
+        dialect = stored = None
         floats: dict[str, set[str]] = {}
         float_columns = {name for name, kind in options.types.items() if kind == "double"}
         if found in {"csv", "text"}:
@@ -63,9 +66,10 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             reader = connector_class(found)([file], form)
             names = reader.schema.names
             float_columns |= float_fields(reader.schema)
-            rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
-        if count * len(names) > cells_max:
-            raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: use a subset")
+            _require_size(file, count * len(names), cells_max)
+            stored = _read_all(reader)
+            rows = (row for batch in stored.to_batches() for row in _string_rows(batch))
+        _require_size(file, count * len(names), cells_max)
         rows = list(rows)
         if dialect is not None and options.empty_rows is None and first_empty_row(rows) is not None:
             # In a table of one column, a quoted empty cell is a row whatever the option says.
@@ -78,7 +82,20 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
         for index, name in enumerate(names):
             if name in float_columns:  # a declared type does not say what a comma means
                 floats[name] = {row[index] for row in rows if "," not in row[index]}
-        return Cells(list(names), rows, floats, found if dialect is None else "csv")
+        return Cells(list(names), rows, floats, found if dialect is None else "csv", stored)
+
+
+def _require_size(file: TableFile, cells: int, cells_max: int) -> None:
+    if cells > cells_max:
+        raise NotATable(f"{file.name}: has {cells} cells, more than {cells_max}: use a subset")
+
+
+def _read_all(reader: FormatConnector) -> Any:
+    with extra("data"):
+        import pyarrow as pa
+
+    batches = list(reader.batches(0, reader.schema.names, None))
+    return pa.Table.from_batches(batches) if batches else reader.schema.empty_table()
 
 
 def float_fields(schema: Any) -> set[str]:

@@ -12,17 +12,25 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.excel import Excel
-from synod.datasets.content.connectors.parsed_types import parse_column, parsed_arrow_type, suggest_type
+from synod.datasets.content.connectors.parsed_types import DECIMAL_MARKS
 from synod.datasets.content.connectors.registry import FileWarn, connector_class
 from synod.datasets.content.connectors.schemas import conform, make_batch, without_views
-from synod.datasets.content.connectors.type_inference import TYPES
-from synod.datasets.content.errors import NotATable
+from synod.datasets.content.connectors.type_inference import COMMA
+from synod.datasets.content.errors import NotATable, warn_about
 from synod.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
 from synod.datasets.content.layouts.partitions import partition_values
-from synod.datasets.content.manifest import PATH, File, Manifest
+from synod.datasets.content.manifest import CORRECTED_LAYOUT, PATH, File, Manifest
+from synod.datasets.content.tables.declared_types import (
+    DeclarationCheck,
+    arrow_type,
+    convert,
+    describe_correction,
+    describe_misreading,
+)
 from synod.datasets.content.tables.filters import Condition, filter_batch
 from synod.datasets.content.tables.formats import Meter, TableFile
 from synod.datasets.content.tables.type_advice import text_column_warnings
+from synod.datasets.content.tables.values import category_order
 
 
 class Table:
@@ -34,7 +42,14 @@ class Table:
         open_file: Callable[[File], Any],
         expect: Callable[[Iterable[File]], None] = lambda _: None,
         meter: Meter | None = None,
+        label: str = "",
     ) -> None:
+        self._label = label
+        self._orders: dict[str, tuple[Any, ...]] = {}
+        self._is_checked = manifest.layout >= CORRECTED_LAYOUT
+        """True if the table is known to have passed today's `check`."""
+        self.read_warnings: dict[str, str] = {}
+        """By column, the warning that a scan has issued about its cells."""
         layout = manifest.table
         members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
         self._members, self._expect = members, expect
@@ -53,7 +68,7 @@ class Table:
         fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
         self.schema = pa.schema(
             [
-                field.with_type(_arrow_type(self._types[field.name]))
+                field.with_type(arrow_type(self._types[field.name]))
                 if field.name in self._types
                 else without_views(field)
                 for field in fields
@@ -70,20 +85,63 @@ class Table:
         """Return `Excel.stored_floats`, or nothing if the files are not workbooks."""
         return self._connector.stored_floats() if isinstance(self._connector, Excel) else ()
 
-    def check(self, warn: FileWarn) -> None:
-        """Verify declared types and partition values against the data. Raises `NotATable`."""
+    def categories(self, name: str) -> tuple[Any, ...]:
+        """Return the `category_order` of a column. The schema does not hold it, so the column is read once."""
+        if name not in self._orders:
+            self._orders[name] = category_order(batch.column(0) for batch in self.batches([name]))
+        return self._orders[name]
+
+    def notation(self, name: str) -> str:
+        """Return the parsed type that describes a column's text, such as ``%d.%m.%Y``; empty if there is none."""
+        kind = self._types.get(name, "")
+        if kind in DECIMAL_MARKS or "%" in kind:
+            return kind
+        return "number_comma" if self._inferred_kinds.get(name) == COMMA else ""
+
+    @functools.cached_property
+    def _inferred_kinds(self) -> dict[str, str]:
+        return dict(self._manifest.form.get("columns", ()))
+
+    def check(self, warn: FileWarn) -> int:
+        """Verify declared types and partition values, and return the layout that readers need. Raises `NotATable`."""
         if not self.schema.names:
             raise NotATable(f"{self._files[0].name}: is empty")
         if unknown := [name for name in self._types if name not in self.schema.names]:
             raise NotATable(f"types names the column {unknown[0]!r}; there are {', '.join(self.schema.names)}")
-        cast = [name for name in self._types if name not in self._native]
-        if not cast and not self._shadowed:
-            return
-        for index, file in enumerate(self._files):
-            for batch in self.batches(list(dict.fromkeys(cast + self._shadowed)), members=[index]):
+        has_corrections = self._check_declarations(warn)
+        self._is_checked = True
+        for index, file in enumerate(self._files if self._shadowed else ()):
+            for batch in self.batches(self._shadowed, members=[index]):
                 for name in self._shadowed:
                     if not _all_equal(batch.column(name), partition_values(file.name).get(name)):
                         warn("", f"the column {name!r} differs from the directory names, and was read from the files")
+        return CORRECTED_LAYOUT if has_corrections else self._manifest.layout
+
+    def _check_declarations(self, warn: FileWarn) -> bool:
+        """Return True if a column has `DeclarationCheck.has_corrections`."""
+        options, file_format = self._manifest.options, self._manifest.format
+        checks = {n: DeclarationCheck(n, options, file_format) for n in self._types if n not in self._native}
+        for index in range(len(self._files)):
+            with self._reading(index):
+                for name, cells in self._stored_cells(index, list(checks)):
+                    checks[name].observe(cells)
+        for check in checks.values():
+            for message in check.warnings():
+                warn("", message)
+        return any(check.has_corrections for check in checks.values())
+
+    def _stored_cells(self, index: int, names: list[str]) -> Iterator[tuple[str, Any]]:
+        """Yield pieces of a file's columns before they get their declared types."""
+        yield from ((name, cells) for name, cells in self._partition_cells(index).items() if name in names)
+        if stored := [name for name in names if name not in self._partitions]:
+            for batch in self._connector.batches(index, stored, None):
+                yield from ((name, batch.column(name)) for name in stored if name in batch.schema.names)
+
+    def warn_once(self, name: str, message: str) -> None:
+        """Issue a warning about a column's cells, unless the column has had one."""
+        if name not in self.read_warnings:
+            self.read_warnings[name] = message
+            warn_about(self._label or self._files[0].name, message)
 
     def text_warnings(self) -> list[str]:
         """Describe the columns that were inferred as text, but look like numbers or times."""
@@ -114,31 +172,31 @@ class Table:
                     values = self._partition_scalars(index) | dict.fromkeys(by_file, pa.scalar(self._files[index].name))
                     values = {name: value for name, value in values.items() if name in needed}
                     for read in self._connector.batches(index, stored, pushed):
-                        batch = self._convert_text(read)
+                        batch = self._convert_declared(read)
                         for name, column in _repeated(values, len(read)).items():
                             batch = batch.append_column(name, column)
                         yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
         finally:
             self._expect(())
 
-    def _convert_text(self, batch: Any) -> Any:
-        """Convert the declared columns that the connector has read as text."""
-        for name, kind in self._types.items():
+    def _convert_declared(self, batch: Any) -> Any:
+        """Convert the declared columns that the connector has read as another type."""
+        for name in self._types:
             index = batch.schema.get_field_index(name)
-            if index < 0 or name in self._native:
-                continue
-            cells = batch.column(index)
-            # A cast would take 20240102 for a count of days, and ignore the declared format.
-            has_date_digits = "%" in kind and not pa.types.is_temporal(cells.type)
-            if not (has_date_digits or "string" in str(cells.type)):
-                continue
-            try:
-                values = cells.cast(TYPES[kind]) if kind in TYPES else parse_column(cells, kind)
-            except pa.ArrowInvalid as error:
-                problem = f"the column {name!r} is not {kind}: {str(error).partition('. ')[0]}"
-                raise pa.ArrowInvalid(problem + suggest_type(cells, kind)) from None
-            batch = batch.set_column(index, name, values)
+            if index >= 0 and name not in self._native:
+                batch = batch.set_column(index, name, self._convert(name, batch.column(index)))
         return batch
+
+    def _convert(self, name: str, cells: Any) -> Any:
+        if (kind := self._types.get(name)) is None:
+            return cells.cast(self.schema.field(name).type)
+        values = convert(name, cells, kind)
+        if self._is_checked or name in self.read_warnings:
+            return values
+        # An earlier release may have published cells that `check` would mark or refuse. They stay readable.
+        if message := describe_correction(name, cells, kind) or describe_misreading(name, cells, kind):
+            self.warn_once(name, message)
+        return values
 
     @contextmanager
     def _reading(self, index: int) -> Iterator[None]:
@@ -155,23 +213,17 @@ class Table:
             )
 
     def _partition_scalars(self, index: int) -> dict[str, Any]:
+        return {name: self._convert(name, cells)[0] for name, cells in self._partition_cells(index).items()}
+
+    def _partition_cells(self, index: int) -> dict[str, Any]:
         values = partition_values(self._files[index].name) if self._partitions else {}
         values |= self._labels.of(self._files[index].name)
-        return {name: self._partition_scalar(name, values.get(name)) for name in self._partitions}
-
-    def _partition_scalar(self, name: str, value: Any) -> Any:
-        if (kind := self._types.get(name)) and kind not in TYPES:
-            return parse_column(pa.array([value]), kind)[0]
-        return pa.scalar(value).cast(self.schema.field(name).type)
+        return {name: pa.array([values.get(name)]) for name in self._partitions}
 
 
 def all_of(conditions: Sequence[Condition]) -> Any:
     """Return the conjunction as an Arrow expression, or None if there are no conditions."""
     return functools.reduce(operator.and_, [each.expression for each in conditions]) if conditions else None
-
-
-def _arrow_type(kind: str) -> Any:
-    return TYPES[kind] if kind in TYPES else parsed_arrow_type(kind)
 
 
 def _repeated(scalars: dict[str, Any], count: int) -> dict[str, Any]:

@@ -12,6 +12,7 @@ FRAME = {"a": [1.125, 2.375], "b": ["3,2", "1,5"]}
 
 
 @pytest.mark.parametrize("source", ["frame", "parquet", "csv"])
+@pytest.mark.filterwarnings("ignore:.*may be a list")
 def test_a_float_column_is_not_ambiguous(md, tmp_path, caplog, source):
     (path := tmp_path / "t.csv").write_text('a,b\n1.125,"3,2"\n2.375,"1,5"\n')
     table = FRAME
@@ -48,6 +49,7 @@ def read_both_ways(md, path, options):
     ],
 )
 @pytest.mark.filterwarnings("ignore:.*stays text")
+@pytest.mark.filterwarnings("ignore:.*may be a list")
 def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path, caplog, suffix, options):
     WRITERS[suffix](pd.DataFrame(FRAME), path := tmp_path / f"t.{suffix}")
     for table in read_both_ways(md, path, options):

@@ -47,3 +47,11 @@ def test_a_value_that_is_labelled_right_extends_the_range():
 def test_a_long_tail_is_no_error(name, shape):
     columns = getattr(np.random.default_rng(0), name)(*shape, (50, 300)) * 10_000
     assert sum(bool(outliers(each.round().tolist())) for each in columns) <= 1
+
+
+@pytest.mark.parametrize("spelling", ["%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S+01:00", "%d.%m.%Y %H:%M"])
+def test_a_time_far_from_the_others_is_an_outlier(spelling):
+    times = np.datetime64("2019-03-01", "s") + np.random.default_rng(0).integers(31 * 86400, size=300)
+    usual = [each.strftime(spelling) for each in times.tolist()]
+    far = [usual[0].replace("2019", year) for year in ("2091", "1970")]
+    assert outliers([*usual, "", *far]) == far

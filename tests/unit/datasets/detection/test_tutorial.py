@@ -60,6 +60,11 @@ def test_the_guide_leads_from_a_dirty_table_to_the_affected_model(tmp_path, monk
         output = run(code)
         for name in re.findall(r"--(?:questions|findings) (\S+)", code):
             review(name, list(csv.DictReader(original.decode().splitlines())))
+    rules, command, printed = re.findall(
+        r"```text\n(# Not null.*?)```\s+```console\n\$ (.*?)\n(.*?)```", GUIDE, re.DOTALL
+    )[0]
+    Path("rules.txt").write_text(rules, encoding="utf-8")
+    assert run(command) == printed
     affected, repaired = output.split("Used the repaired countries@1.0.1")
     assert re.findall(r"life@\w+", affected) == ["life@1", "life@production"]
     assert re.findall(r"life@\w+", repaired) == ["life@2"]

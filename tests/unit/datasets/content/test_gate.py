@@ -1,0 +1,103 @@
+"""Constraints see a version's values, and `synod data check --constraints-only` checks them alone."""
+
+import json
+import re
+
+import pandas as pd
+import pytest
+
+from synod.datasets.detection import Detector, detect, read_table
+from synod.datasets.detection.gate import check_constraints
+from synod.datasets.detection.notation import Notation
+from tests.support.docs import DOCS
+from tests.unit.datasets.content.test_cli import run
+from tests.unit.datasets.content.test_type_advice import encode
+
+__all__ = ["run"]
+
+GUIDE = (DOCS / "how-to/error-detection.md").read_text(encoding="utf-8").partition("### Stop a pipeline")[2]
+RULES = re.findall(r"```text\n(.*?)```", GUIDE, re.DOTALL)[0]
+
+
+@pytest.fixture
+def gate(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "rules.txt").write_text(RULES)
+
+    def publish_and_check(rows, *flags, status=0):
+        (tmp_path / "t.csv").write_text("country,year,lifeExp\n" + rows)
+        run("publish", "t", "t.csv", "--copy", "--missing", "NA")
+        return run("check", "t@latest", "--constraints", "rules.txt", "--fail-on-violation", *flags, status=status)
+
+    return publish_and_check
+
+
+def test_the_rules_of_the_guide_are_checked_without_the_detector(gate, monkeypatch):
+    monkeypatch.delattr(Detector, "__init__")
+    assert gate("Chad,2007,50.6\nPeru,2007,71.4\n", "--constraints-only") == "All 4 constraints hold for 2 rows.\n"
+    found = json.loads(gate("Chad,2007,NA\nChad,2007,-1\nPeru,2007,714\n", "--constraints-only", "--json", status=7))
+    assert (found["constraints_hold"], [each["rows"] for each in found["violations"]]) == (
+        False,
+        [[1], [1, 2], [2], [3]],
+    )
+
+
+@pytest.mark.heavy
+def test_a_gate_is_not_the_last_check(gate, run):
+    gate("Chad,2007,50.6\n", "--constraints-only")
+    assert "no recorded findings" in run("repair", "t@latest", "--accept-above", "0.9", status=2)
+    assert "All 4 constraints hold" in gate("Chad,2007,50.6\nPeru,2007,71.4\n")
+
+
+@pytest.mark.heavy
+def test_a_gate_refuses_what_it_would_ignore(gate, tmp_path):
+    assert "--findings needs the detector" in gate(
+        "Chad,2007,5\n", "--constraints-only", "--findings", "f.csv", status=2
+    )
+    (tmp_path / "rules.txt").write_text("# none yet\n")
+    assert "nothing was checked" in gate("Chad,2007,5\n", "--constraints-only", status=2)
+
+
+def test_a_gate_parses_no_cell_of_a_typed_column(table, monkeypatch):
+    data = table("t.csv", "country,year,lifeExp\n" + "".join(f"c{n},{n},{n / 16}\n" for n in range(1000)))
+    parsed, original = set(), Notation.match_number
+    monkeypatch.setattr(Notation, "match_number", lambda self, value: parsed.add(value) or original(self, value))
+    assert check_constraints(data, RULES.splitlines()) == (1000, ())
+    assert set(map(float, parsed)) == {0, 120}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("cells", "kind", "rule", "rows", "warning"),
+    [
+        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'03/01/2024')", (0,), ""),
+        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'2024-02')", (0,), ""),
+        (["1.200", "950"], "number_comma", "GT(t1.the x,'1000')", (0,), ""),
+        (["1.300", "950"], "number_comma", "GT(t1.the x,'1.250')", (0,), "is read as 1250"),
+        (["$5", "(5)"], "number", "LT(t1.the x,'0')", (1,), ""),
+        (["$5", "$6"], "number", "EQ(t1.the x,'$5')", (0,), ""),
+        (["1", "NA", ""], "int", "EQ(t1.the x,'')", (1, 2), ""),
+        (["1", "NA", ""], "int", "EQ(t1.the x,'NA')", (1,), ""),
+        (["DE", "NA", ""], "string", "EQ(t1.the x,'')", (2,), ""),
+        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'1.5')", (0,), "By value, 2 rows (1, 2)"),
+        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'2')", (2,), ""),
+    ],
+)
+def test_the_gate_and_the_detector_agree(table, tmp_path, caplog, *, cells, kind, rule, rows, warning):
+    options, rules = {"types": {"the x": kind}}, [f"t1&{rule}"]
+    data = table("t.csv", encode(cells), **options)
+    results = [detect(each, None, rules) for each in (read_table(data), read_table(tmp_path / "t.csv", options))]
+    assert [each.violations[0].rows for each in (*results, check_constraints(data, rules))] == [rows] * 3
+    assert [warning in each for each in caplog.messages] == [True] * 3 * bool(warning)
+
+
+@pytest.mark.heavy
+def test_frames_and_files_keep_narrow_floats_and_ordered_categories(table, tmp_path, caplog):
+    levels = ["low", "medium", "high"]
+    frame = pd.DataFrame(
+        {"a": pd.Series([0.1, 0.3, 0.7], dtype="float32"), "b": pd.Categorical(levels, levels, ordered=True)}
+    )
+    for source in (frame, table("t.parquet", frame.to_parquet()), read_table(tmp_path / "t.parquet")):
+        found = detect(source, None, ["t1&GT(t1.a,'0.3')", "t1&GT(t1.b,'medium')", "t1&GT(t1.b,'m')"])
+        assert [each.rows for each in found.violations] == [(2,), (2,), (1,)]
+    assert ["'m' is none of the ordered categories" in each for each in caplog.messages] == [True] * 3
