@@ -61,7 +61,7 @@ STOP_GRACE_S: Final = 0.5
 
 FINISH_WRITES_S: Final = 3.0
 FINISH_POLL_S: Final = 0.01
-"""How long a stopping replica first waits for the results of its gateway's writes, and how often it looks."""
+"""How long a stopping replica then waits for the results of its gateway's writes, and how often it looks."""
 
 FLUSH_TIMEOUT_S: Final = 10.0
 """How long a stopping replica waits for pending disk writes."""
@@ -262,9 +262,8 @@ class Replica:
         if engine.running:
             await self._transfer_leadership()
         engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
-        await self._finish_gateway_calls()
         if self._server is not None:
-            await self._server.stop(STOP_GRACE_S)
+            await self._stop_server(self._server)
         if self._gateway is not None:
             await self._gateway.close()
         if self._auth_client is not None:
@@ -290,11 +289,15 @@ class Replica:
         engine.flush_logs(force=True)
         self.disk.close()
 
-    async def _finish_gateway_calls(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(FINISH_WRITES_S):
-                while self._gateway is not None and self._gateway.busy:  # noqa: ASYNC110 - events would slow each put
-                    await asyncio.sleep(FINISH_POLL_S)
+    async def _stop_server(self, server: Server) -> None:
+        await server.wait_closed(STOP_GRACE_S)  # calls still arrive until the clients have read the GOAWAY
+        if self._gateway is not None and self._gateway.busy:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FINISH_WRITES_S):
+                    while self._gateway.busy:  # noqa: ASYNC110 - events would slow each put
+                        await asyncio.sleep(FINISH_POLL_S)
+            await server.wait_closed(STOP_GRACE_S)
+        await server.stop()
 
     async def _transfer_leadership(self) -> None:
         """Step down, so that the other members need not wait for an election timeout, or for a read lease to expire."""

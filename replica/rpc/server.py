@@ -249,6 +249,11 @@ class Server:
         for detector in list(self._detectors):
             detector.shut_down()
 
+    async def wait_closed(self, timeout_s: float) -> None:
+        """After `shut_down`, wait until all connections have closed, for at most ``timeout_s``."""
+        if closing := [*(link.lost for link in self._links), *(detector.lost for detector in self._detectors)]:
+            await asyncio.wait(closing, timeout=timeout_s)
+
     async def stop(self, grace: float | None = None) -> None:
         """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
 
@@ -256,9 +261,8 @@ class Server:
         """
         handshakes = list(self._handshakes)
         self.shut_down()
-        closing = [*(link.lost for link in self._links), *(detector.lost for detector in self._detectors)]
-        if closing and grace:
-            await asyncio.wait(closing, timeout=grace)
+        if grace:
+            await self.wait_closed(grace)
         for link in list(self._links):
             link.abort("the server stopped")
         detectors = list(self._detectors)

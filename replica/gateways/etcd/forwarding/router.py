@@ -7,8 +7,8 @@ for `HOLD_S`, and then reports the fault.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
 from replica.client.errors import Importing, SynodError, Unavailable
@@ -47,7 +47,7 @@ class Router:
         self._clock = asyncio.get_running_loop().time
         self.admit = admission.admit
         self.forwarded_calls = 0
-        """The unary calls that are running at other members."""
+        """The unary calls that run at another member, and the calls that wait for one."""
         self._availability.on_set = self._on_condition
 
     def _on_condition(self) -> None:
@@ -89,7 +89,8 @@ class Router:
                     raise errors.RETRY_ELSEWHERE.error()
                 if upstreams.refused or self._clock() >= deadline:
                     raise Unavailable(availability.fault)
-            await upstreams.wait_for_check()
+            with self._count_forwarded():
+                await upstreams.wait_for_check()
         if self._store.forwarding and self._has_no_leader and REQUIRE_LEADER in caller.metadata:
             raise errors.NO_LEADER.error()
         return HERE
@@ -117,12 +118,17 @@ class Router:
                 raise errors.to_rpc_error(error) from None  # the fault says more than "no leader"
             raise self.to_rpc_error(error) from None
 
-    async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller) -> Any:
+    @contextmanager
+    def _count_forwarded(self) -> Iterator[None]:
         self.forwarded_calls += 1
         try:
-            response = await self._client.call(peer, method, request, caller)
+            yield
         finally:
             self.forwarded_calls -= 1
+
+    async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller) -> Any:
+        with self._count_forwarded():
+            response = await self._client.call(peer, method, request, caller)
         if method.localize is None:
             return response
         try:
