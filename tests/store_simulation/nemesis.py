@@ -101,7 +101,7 @@ class Nemesis:
 
     async def full_disk(self, node, duration_s):
         """Leave so little space that the replica refuses additions, refuses deletions too, or pauses."""
-        free_mib = self._random.choice([160, 100, 30])
+        free_mib = self._random.choice([160, 100, 50, 30])
         SCHEDULER.log(f"  with {free_mib} MiB left")
         with faults.fill_disk(node.machine, free_mib << 20):
             await self._hold(duration_s)
