@@ -71,7 +71,7 @@ from synod.console.web.forms import local_path, referring_path
 from synod.console.web.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
 from synod.console.web.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
 from synod.datasets.content import ContentError
-from synod.metadata import NotFound, PartlyDeleted, PartlyProtected, WrongLayout
+from synod.metadata import NotFound, PartlyDeleted, PartlyMoved, PartlyProtected, WrongLayout
 from synod.metadata.storage.addresses import artifact_location
 
 if TYPE_CHECKING:
@@ -276,7 +276,7 @@ async def _store_error_page(request: Request, error: SynodError) -> Response:
         status, title = 410, "That revision has been compacted"
     elif isinstance(error, WrongLayout | NotCommitted):
         status, title = 409, "Request rejected"
-    elif isinstance(error, PartlyProtected | PartlyDeleted):
+    elif isinstance(error, PartlyProtected | PartlyDeleted | PartlyMoved):
         status, title = 409, "Only partly done"
     else:
         status, title = 500, "Something went wrong"

@@ -1,8 +1,8 @@
 """Errors of the metadata store.
 
-All but `PartlyDeleted` and `PartlyProtected` are a `replica.client.NotCommitted`, so nothing was changed. The
-client's own errors pass through, such as `Unavailable`, or `MaybeCommitted` if the quorum was lost after a transaction
-was sent. Every error says what happened, whether it may have taken effect, and what to do.
+All but `PartlyDeleted`, `PartlyMoved` and `PartlyProtected` are a `replica.client.NotCommitted`, so nothing was
+changed. The client's own errors pass through, such as `Unavailable`, or `MaybeCommitted` if the quorum was lost after a
+transaction was sent. Every error says what happened, whether it may have taken effect, and what to do.
 """
 
 from __future__ import annotations
@@ -114,6 +114,13 @@ class PartlyDeleted(SynodError):
 
     may_have_taken_effect = True
     advice = "the store is consistent; repeat the deletion for the rest"
+
+
+class PartlyMoved(SynodError):
+    """A run has moved to another experiment, but some of its children, models or traces have yet to follow."""
+
+    may_have_taken_effect = True
+    advice = "the run has moved, and nothing is lost; repeat the move, so that all that belongs to it follows"
 
 
 class Protected(MetadataError, PermissionDenied):

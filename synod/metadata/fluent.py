@@ -73,7 +73,7 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
     """
     url, settings = _url(url), make_options(_options(options))
     if scheme_of(str(url)) == "file":
-        return FILE_STORES.connect(url, settings, has_own_options=bool(options))
+        return FILE_STORES.connect(url, settings)
     return Store(url, settings)
 
 

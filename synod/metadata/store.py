@@ -168,6 +168,7 @@ class AsyncMetadata:
     execution = delegate("_runs", RunManager.execution)
     resume = delegate("_runs", RunManager.resume)
     cancel = delegate("_stored_runs", StoredRuns.cancel, refs=["ref"], destructive=True)
+    move_run = delegate("_stored_runs", StoredRuns.move_run, refs=["ref"], destructive=True)
     reap = delegate("_stored_runs", StoredRuns.reap)
     child_runs = delegate("_stored_runs", StoredRuns.child_runs, refs=["ref"])
     parent_run = delegate("_stored_runs", StoredRuns.parent_run, refs=["ref"])

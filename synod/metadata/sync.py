@@ -179,6 +179,7 @@ class Metadata:
     files = _blocking(AsyncMetadata.files)
     attempts = _blocking(AsyncMetadata.attempts)
     attempt_metrics = _blocking(AsyncMetadata.attempt_metrics)
+    move_run = _blocking(AsyncMetadata.move_run)
     detach_attempt = _blocking(AsyncMetadata.detach_attempt)
     fork_source = _blocking(AsyncMetadata.fork_source)
     forks = _blocking(AsyncMetadata.forks)

@@ -1,6 +1,7 @@
-"""Whatever a deletion, a collection or a restore does not take stays as it was, through both APIs."""
+"""Whatever a move, a copy, a deletion, a collection or a restore does not take stays as it was, through both APIs."""
 
 import contextlib
+import math
 import time
 
 import hypothesis
@@ -9,33 +10,42 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 import synod
+from synod.metadata.check import check
 from synod.metadata.model import is_deleted
-from tests.laws.test_laws import FRESH_EXAMPLES, law
+from tests.laws.test_laws import BATCH_EXAMPLES, FRESH_EXAMPLES, law
 from tests.model.clusters import in_process
-from tests.model.drivers import REJECTIONS
+from tests.model.drivers import REJECTIONS, Rejected
 from tests.model.world import World
+from tests.support import traces
+from tests.support.moves import interrupted_move
 
-pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900 + 10 * FRESH_EXAMPLES)]
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900 + 30 * BATCH_EXAMPLES)]
 
-MEMBERS = {"default": {"scratch", "fold", "fork"}, "paper": {"cv", "fold", "fork", "stock"}}
-RUNS = sorted(set().union(*MEMBERS.values()))
-ENTRY_POINTS = {
-    "trash": ["mlflow", "console"],
-    "untrash": ["mlflow", "console"],
-    "delete": ["python", "cli", "console"],
-    "gc": ["python", "cli"],
-    "restore": ["python", "cli"],
-}
-STEP = st.sampled_from(list(ENTRY_POINTS)).flatmap(
-    lambda action: st.tuples(
-        st.just(action), st.sampled_from(list(MEMBERS)) | st.sampled_from(RUNS), st.sampled_from(ENTRY_POINTS[action])
-    )
+EXPERIMENTS = ["paper", "default", "keepers"]
+RUNS = ["cv", "stock", "fold", "fork", "scratch"]
+WITH_LOGGED_MODEL = ["stock", "fold", "cv"]
+TRACES = {name: traces.trace_id(number) for number, name in enumerate(WITH_LOGGED_MODEL, 1)}
+
+
+def steps_of(action, targets, entry_points):
+    return st.tuples(st.just(action), targets, st.sampled_from(entry_points))
+
+
+TARGET = st.sampled_from(EXPERIMENTS) | st.sampled_from(RUNS)
+# A number stands for a move that is interrupted after so many transactions.
+MOVE = steps_of(
+    "move", st.tuples(st.sampled_from(RUNS), st.sampled_from(EXPERIMENTS[::-1])), ["console", "python", "cli", 1, 2, 4]
 )
+COPY = steps_of("copy", st.sampled_from(RUNS), ["and delete the source", "only"])
+REMOVAL = steps_of("trash", TARGET, ["mlflow", "console"]) | steps_of("delete", TARGET, ["python", "cli", "console"])
+GC, RESTORE = (steps_of(action, st.just(""), ["python", "cli"]) for action in ("gc", "restore"))
+STEP = st.one_of(MOVE, COPY, REMOVAL, GC, RESTORE, steps_of("untrash", TARGET, ["mlflow", "console"]))
+STEPS = st.lists(STEP, min_size=2, max_size=6) | st.tuples(MOVE | COPY, STEP, REMOVAL, GC, STEP)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with in_process(tmp_path_factory.mktemp("survivors")) as opened:
+    with in_process(tmp_path_factory.mktemp("survivors"), direct_reads=True) as opened:
         yield opened
 
 
@@ -53,6 +63,13 @@ def train(world, name, **options):
     return run
 
 
+def log_trace(world, identity, experiment, run_id):
+    summary = traces.summary(identity, experiment, trace_metadata={"mlflow.sourceRun": run_id})
+    world.console.request("POST", traces.V3 + "traces", json=summary)
+    spans = traces.export_request(traces.span(identity))
+    world.console.request("POST", "/v1/traces", json=spans, headers={"x-mlflow-experiment-id": experiment})
+
+
 def fill(world, is_default_older):
     api, starts = world.mlflow, [("cv", "paper"), ("scratch", None)]
     runs = {name: train(world, name, experiment=home) for name, home in sorted(starts, reverse=is_default_older)}
@@ -65,11 +82,13 @@ def fill(world, is_default_older):
         world.console.artifact("PUT", f"{info['artifact_uri']}/uploaded/weights", name.encode())
         api("POST runs/log-metric", run_id=run_id, key="loss", value=len(name), timestamp=1)
         source = {"source": f"runs:/{run_id}/uploaded"}
-        if name in {"stock", "fold"}:
-            model = api("POST logged-models", experiment_id=info["experiment_id"], source_run_id=run_id)["model"][
-                "info"
-            ]
+        if name in WITH_LOGGED_MODEL:
+            log_trace(world, TRACES[name], info["experiment_id"], run_id)
+            created = api("POST logged-models", experiment_id=info["experiment_id"], source_run_id=run_id, name=name)
+            model = created["model"]["info"]
             source = {"source": f"models:/{model['model_id']}", "model_id": model["model_id"]}
+            if name == "cv":  # such a version has no edge from its logged model
+                source = {"source": f"runs:/{run_id}/cv"}
             world.console.artifact("PUT", f"{model['artifact_uri']}/weights", name.encode())
             api("POST runs/outputs", run_id=run_id, models=[{"model_id": model["model_id"], "step": 0}])
             point = {"key": "f1", "value": 0.5, "timestamp": int(time.time() * 1000) + 1, "dataset_name": "test"}
@@ -97,12 +116,34 @@ def read_run(world, run):
     }
 
 
+def resolve_in_run(world, run_id, path):
+    """Return where MLflow's client finds ``runs:/RUN/PATH``. It looks for a logged model in the run's experiment."""
+    info = world.mlflow("GET runs/get", run_id=run_id)["run"]["info"]
+    found = world.mlflow("POST logged-models/search", experiment_ids=[info["experiment_id"]], filter=f"name = '{path}'")
+    own = [each["info"] for each in found.get("models", ()) if each["info"]["source_run_id"] == run_id]
+    return own[0]["artifact_uri"] if own else f"{info['artifact_uri']}/{path}"
+
+
+def read_logged_model(world, model):
+    model_id = model.external_id.removeprefix("mlflow:")
+    shown = world.mlflow("GET logged-models/{model_id}", model_id=model_id, allow_deleted=True)["model"]
+    return model_id, shown["data"], world.console.artifact("GET", f"{shown['info']['artifact_uri']}/weights")
+
+
+def read_traces(world):
+    found = {}
+    for name, identity in TRACES.items():
+        with contextlib.suppress(Rejected):
+            found[name] = world.console.page(traces.V3 + "traces/get", trace_id=identity).json()["trace"]
+    return found
+
+
 def read_model(world, name):
     (version,) = world.md.model_versions(name)
     number = world.mlflow("GET registered-models/alias", name=name, alias="best")["model_version"]["version"]
     uri = world.mlflow("GET model-versions/get-download-uri", name=name, version=number)["artifact_uri"]
     if uri.startswith("runs:/"):
-        uri = world.mlflow("GET runs/get", run_id=uri.split("/")[1])["run"]["info"]["artifact_uri"] + "/uploaded"
+        uri = resolve_in_run(world, *uri.split("/")[1:])
     assert version.metrics, name
     return {
         "scores": (version.step, version.metrics, version.metric_origins, version.metric_datasets),
@@ -112,8 +153,48 @@ def read_model(world, name):
 
 
 def read(world):
-    runs = {name: read_run(world, each) for name, each in objects(world).items() if name in RUNS}
-    return runs | {f"{each.name}@best": read_model(world, each.name) for each in world.md.assets()}
+    found = {name: read_run(world, each) for name, each in objects(world).items() if name in RUNS}
+    models = [each.name for each in world.md.assets() if "~" not in each.name and each.count]
+    found |= {f"{name}@best": read_model(world, name) for name in models}
+    found |= {f"model of {each.name}": read_logged_model(world, each) for each in world.md.find("synod.logged_model")}
+    return found | {f"trace of {name}": trace["spans"] for name, trace in read_traces(world).items()}
+
+
+def read_homes(world):
+    """Return the names of the experiments of each run and trace."""
+    stored = objects(world)
+    names = {str(each.id): name for name, each in stored.items()}
+    homes = {name: {each.name for each in world.md.contexts_of(stored[name])} for name in RUNS if name in stored}
+    for name, trace in read_traces(world).items():
+        homes[f"trace of {name}"] = {names[trace["trace_info"]["trace_location"]["mlflow_experiment"]["experiment_id"]]}
+    return homes
+
+
+def move(world, run, experiment, via):
+    if via == "console":
+        world.form([run.id], "move", experiment=experiment, children="1")
+    elif via == "cli":
+        world.cli("move", run.id, experiment)
+    else:
+        with contextlib.nullcontext() if via == "python" else interrupted_move(after=via):
+            world.md.move_run(run, experiment)
+
+
+def homes_after_move(homes, name, experiment):
+    """Return where a move puts things. The fold is the only child, and the fork never follows."""
+    moved = {name: {experiment}}
+    if name == "cv" and homes.get("fold", set()) & {experiment, *homes["cv"]}:
+        moved["fold"] = homes["fold"] - homes["cv"] | {experiment}
+    left = [f"trace of {run}" for run in moved if not homes.get(f"trace of {run}", set()) <= moved[run]]
+    return homes | moved | {trace: {experiment} for trace in left}
+
+
+def copy(world, source, name, via):
+    world.mlflow("POST registered-models/create", name=name)
+    world.mlflow("POST model-versions/create", name=name, source=f"models:/{source}/1")
+    world.mlflow("POST registered-models/alias", name=name, alias="best", version="1")
+    if via != "only":
+        world.mlflow("DELETE registered-models/delete", name=source)
 
 
 def apply(world, action, target, via):
@@ -140,38 +221,100 @@ def apply(world, action, target, via):
             world.mlflow(f"POST experiments/{verb}", experiment_id=str(target.id))
 
 
-def may_take(action, name, before):
-    """Return the names of the runs that a step may mark or remove."""
+def may_take(action, name, before, homes):
+    """Return what a step may mark or remove. That is never a version or a logged model: an alias needs each."""
     live = {each for each in before if not is_deleted(before[each])}
     if action == "gc":
-        return before.keys() - live
-    if action in {"untrash", "restore"}:
+        return before.keys() - live | {each for each in homes if each not in RUNS and not homes[each] & live}
+    if action not in {"trash", "delete"}:
         return set()
-    return MEMBERS.get(name, {name}) - (MEMBERS["paper"] if name == "default" and "paper" in live else set())
+    members = {each for each in homes if name in homes[each]}
+    return {name} | {each for each in members if name != "default" or not (homes[each] - {name}) & live}
 
 
-@hypothesis.settings(law, max_examples=FRESH_EXAMPLES // 10 or 5)  # an example takes ten times as long as another law's
-@given(is_default_older=st.booleans(), steps=st.lists(STEP, min_size=2, max_size=6))
+class History:
+    """Takes steps, and compares the store with what it was before each."""
+
+    def __init__(self, world):
+        self._world, self._seen, self._homes = world, read(world), read_homes(world)
+        self._models = {name: f"of-{name}" for name in RUNS}
+        self._unfinished = None
+
+    def take(self, action, name, via):
+        world = self._world
+        if action in {"move", "restore"}:
+            self.repeat_move()
+        before = objects(world)
+        if action == "move":
+            self._move(before, *name, via)
+        elif action == "copy":
+            source = self._models[name]
+            self._models[name] = f"copy-{source}"
+            copy(world, source, self._models[name], via)
+            self._seen[f"copy-{source}@best"] = self._seen[f"{source}@best"]
+            if via != "only":
+                del self._seen[f"{source}@best"]
+        elif action in {"gc", "restore"} or name in before:
+            # It may be in that state already, and an unfinished move forbids the deletion of its experiment.
+            may_fail = action in {"trash", "untrash"} or (action == "delete" and self._unfinished)
+            with contextlib.suppress(*REJECTIONS if may_fail else ()):
+                apply(world, action, before.get(name), via)
+        self._compare(before, may_take(action, name, before, self._homes), is_move=action == "move")
+
+    def repeat_move(self):
+        """Repeat an interrupted move, or leave it to gc if its run or its target is gone."""
+        if self._unfinished is None:
+            return
+        (name, experiment), stored = self._unfinished, objects(self._world)
+        self._unfinished = None
+        if name in stored and experiment in stored and not is_deleted(stored[experiment]):
+            kept = self._homes.keys() & self._seen.keys()
+            self._homes = {each: self._homes[each] & stored.keys() for each in kept}
+            self.take("move", (name, experiment), "python")
+        else:
+            self.take("gc", "", "python")
+
+    def _move(self, stored, name, experiment, via):
+        if name in stored and not (experiment in stored and is_deleted(stored[experiment])):
+            self._homes = homes_after_move(self._homes, name, experiment)
+            try:
+                move(self._world, stored[name], experiment, via)
+            except synod.PartlyMoved:
+                self._unfinished = name, experiment
+                return
+            for run in {name, "fold"}.intersection(WITH_LOGGED_MODEL, stored):
+                if experiment in self._homes[run] and name in {run, "cv"}:
+                    uri = resolve_in_run(self._world, stored[run].mlflow_id, run)
+                    assert self._world.console.artifact("GET", f"{uri}/weights") == run.encode()
+
+    def _compare(self, before, allowed, *, is_move):
+        after, now, seen = objects(self._world), read(self._world), self._seen
+        stayed = before.keys() & after.keys() & set(RUNS)
+        marked = {each for each in stayed if is_deleted(after[each]) > is_deleted(before[each])}
+        assert marked | (seen.keys() - now.keys()) <= allowed
+        for each in seen.keys() & now.keys():
+            assert now[each] == seen[each], each
+        self._seen = now
+        if self._unfinished and self._unfinished[0] in after and self._unfinished[1] in after:
+            return  # things count as being where the move will put them
+        expected, self._homes = self._homes, read_homes(self._world)
+        assert not is_move or self._homes == expected
+
+
+@pytest.mark.parametrize("batch", range(math.ceil(FRESH_EXAMPLES / 100) or 1))
+@hypothesis.settings(law, max_examples=BATCH_EXAMPLES or 3, phases=["explicit", "generate"])  # short, and slow to shrink
+@given(is_default_older=st.booleans(), steps=STEPS)
 @example(is_default_older=True, steps=[("trash", "default", "mlflow"), ("gc", "", "cli"), ("restore", "", "python")])
 @example(is_default_older=False, steps=[("delete", "paper", "cli"), ("restore", "", "cli")])
-def test_what_is_not_taken_stays_as_it_was(cluster, is_default_older, steps):
+@example(False, [("move", ("cv", "keepers"), "console"), ("restore", "", "cli"), ("delete", "paper", "python")])
+@example(False, [("move", ("cv", "keepers"), 1), ("trash", "paper", "mlflow"), ("gc", "", "python")])
+@example(False, [("copy", "stock", "and delete the source"), ("trash", "paper", "mlflow"), ("gc", "", "python")])
+def test_what_is_not_taken_stays_as_it_was(cluster, batch, is_default_older, steps):
     with contextlib.closing(World(cluster)) as world, world.active():
         fill(world, is_default_older)
-        seen = read(world)
-        for action, name, via in steps:
-            before = objects(world)
-            if action in {"gc", "restore"}:
-                apply(world, action, None, via)
-            elif name in before:
-                with contextlib.suppress(*REJECTIONS if action != "delete" else ()):  # it is in that state already
-                    apply(world, action, before[name], via)
-            after, now = objects(world), read(world)
-            marked = {
-                each
-                for each in RUNS
-                if each in before and each in after and is_deleted(after[each]) > is_deleted(before[each])
-            }
-            assert marked | (seen.keys() - now.keys()) <= may_take(action, name, before)
-            for each in seen.keys() & now.keys():
-                assert now[each] == seen[each], each
-            seen = now
+        history = History(world)
+        for step in steps:
+            hypothesis.event(step[0])
+            history.take(*step)
+        history.repeat_move()
+        assert not cluster.store.call(lambda store: check(store, prefix=world.prefix)).faults

@@ -55,6 +55,7 @@ REASONS = {
         Metadata.attempt_metrics, Metadata.attempts, Metadata.detach_attempt, Metadata.fork_source, Metadata.forks,
         Metadata.shared_metrics, md attempts
     """,
+    "it does what the form runs/move does; tests/laws/test_survivors.py has all three": "Metadata.move_run, md move",
     "it is the command for a call that has a rule in tests/model/copies": "md backup, md import, md restore",
     "it moves or converts a whole store; see tests/unit/metadata/maintenance": """
         Metadata.relocate, Metadata.upgrade, md relocate, md takeover, md upgrade

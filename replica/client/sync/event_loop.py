@@ -1,7 +1,8 @@
 """The event loop on which blocking stores run, in a daemon thread.
 
-Each store has a loop of its own. The exception is a process that gevent has patched: its threads are greenlets of one
-OS thread, in which asyncio runs only one loop at a time, so its stores share that loop.
+Each store has a loop of its own, with two exceptions. The clients of one embedded replica use its loop. In a process
+that gevent has patched, threads are greenlets of one OS thread, in which asyncio runs only one loop at a time, so all
+stores share that loop.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class BackgroundLoop:
         self.loop.set_default_executor(_InlineAtExit(thread_name_prefix="synod-client-pool"))
         self.thread = threading.Thread(target=self._run, name="synod-client", daemon=True)
         self._users = 1
+        self._counting = threading.RLock()  # a finalizer may release the loop at any point
         self._pid = os.getpid()
 
     @classmethod
@@ -55,8 +57,7 @@ class BackgroundLoop:
         is_shared = _threads_are_greenlets()
         # Greenlets switch only where they wait, so the shared loop needs no lock.
         while is_shared and (shared := cls._shared) and shared._pid == os.getpid() and not shared.loop.is_closed():
-            if shared._users:
-                shared._users += 1
+            if shared.share():
                 return shared
             shared.join()
         background = cls()
@@ -70,10 +71,19 @@ class BackgroundLoop:
         """True if several stores use the loop."""
         return self._users > 1
 
+    def share(self) -> bool:
+        """Add a user and return True, unless the last one has released the loop."""
+        with self._counting:
+            if self._users:
+                self._users += 1
+            return bool(self._users)
+
     def release(self) -> None:
         """Stop the loop unless another store uses it. Its remaining tasks are then cancelled."""
-        self._users -= 1
-        if not self._users:
+        with self._counting:
+            self._users -= 1
+            is_last = not self._users
+        if is_last:
             self.loop.call_soon_threadsafe(self.loop.stop)
 
     def join(self) -> None:

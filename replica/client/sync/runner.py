@@ -29,9 +29,15 @@ R = TypeVar("R")
 class LoopThread:
     """A store, and the calls that other threads make to it on its background event loop."""
 
-    def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
+    def __init__(
+        self,
+        url: str,
+        options: Options,
+        opener: PortFactory,
+        acquire_loop: Callable[[], BackgroundLoop] = BackgroundLoop.acquire,
+    ) -> None:
         self.store = AsyncStore(url, options, opener=opener)
-        self._background = BackgroundLoop.acquire()
+        self._background = acquire_loop()
         self.loop, self.thread = self._background.loop, self._background.thread
         self._calls: set[ThreadFuture[Any]] = set()
         self._stopping = False
@@ -122,8 +128,14 @@ def end_thread_at_exit(*, exiting: bool) -> None:
 class StoreRunner:
     """Owns the `LoopThread` of a store: starts it on first use, stops it on close and drops it after a fork."""
 
-    def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
-        self._arguments = url, options, opener
+    def __init__(
+        self,
+        url: str,
+        options: Options,
+        opener: PortFactory,
+        acquire_loop: Callable[[], BackgroundLoop] = BackgroundLoop.acquire,
+    ) -> None:
+        self._arguments = url, options, opener, acquire_loop
         self.thread: LoopThread | None = None
         self.closed = False
         self._exiting = False

@@ -59,14 +59,6 @@ class Store:
         self._opener = opener
         opener(url, options.port_options())  # validate the URL now
         self._runner = StoreRunner(url, options, opener)
-        self._before_close: Callable[[Store], None] | None = None
-        """Detaches a client of a ``file:`` store from a session that others share."""
-        self._claim_runner: Callable[[Store], StoreRunner]
-
-    @functools.cached_property
-    def _runner(self) -> StoreRunner:
-        """A client of a ``file:`` store that others may share gets its runner at its first use."""
-        return self._claim_runner(self)
 
     # ------------------------------------------------------------------------------------------------------ writing
 
@@ -342,8 +334,6 @@ class Store:
 
     def close(self) -> None:
         """Close the store as `AsyncStore.close` does, and stop the background thread."""
-        if self._before_close is not None:
-            self._before_close(self)
         self._runner.close()
 
     def begin_anew(self) -> None:

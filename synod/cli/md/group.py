@@ -34,7 +34,7 @@ from synod.cli.md.protection import freeze, protect, protect_alias, protect_stag
 from synod.cli.md.runs import metrics, runs
 from synod.cli.md.space import delete, gc, prune, purge, usage
 from synod.cli.md.tracking import cancel, download, logs, sync, takeover
-from synod.cli.md.updates import alias, archive, publish, tag
+from synod.cli.md.updates import alias, archive, move, publish, tag
 from synod.cli.status import table
 from synod.cli.summaries import SummaryGroup
 
@@ -372,7 +372,7 @@ def _version(of: Artifact) -> tuple[str, ...]:
     return of.version or "-", state, str(of.id), time_text(of.update_time_ms), of.uri or "-", of.digest or "-"
 
 
-md.add_section("Follow runs", runs, metrics, logs, attempts, tag, cancel, sync)
+md.add_section("Follow runs", runs, metrics, logs, attempts, tag, move, cancel, sync)
 md.add_section("Use and promote versions", versions, download, alias, promotions, rollback, stage, publish)
 md.add_section("Protect versions", protect_alias, protect_stage, protect, freeze)
 md.add_section("Explore any object", show, find, list_, lineage, history, audit, types)

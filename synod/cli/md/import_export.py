@@ -87,7 +87,6 @@ def export_command(
     if file == "mlflow" and "://" in type:  # without a URL, it is the name of a file
         if filter:
             raise click.UsageError("an export to MLflow takes no filter")
-        connection = with_local_default(connection, strict=True)
         export_to_server(type, at=at, artifacts=artifacts, as_json=as_json, prefix=prefix, **connection)
         return
 

@@ -37,7 +37,7 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
             from synod.metadata.to_mlflow.job import ExportStopped, export_to_mlflow
     except MissingExtra as error:
         fail(str(error), FAILED)
-    with open_metadata(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         check_source(metadata, "exported")
         try:
             report = export_to_mlflow(metadata, url, at=at, artifacts=artifacts, progress=_show_progress)

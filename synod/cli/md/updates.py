@@ -1,4 +1,4 @@
-"""The `synod md` commands that modify objects: tag, alias, publish and archive."""
+"""The `synod md` commands that modify objects: tag, move, alias, publish and archive."""
 
 from __future__ import annotations
 
@@ -45,6 +45,23 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
         click.echo(json_text(now))
     else:
         print_table(("TAG", "TEXT"), list(now.items()))
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("run")
+@click.argument("experiment")
+@click.option("--no-children", is_flag=True, help="Leave its child runs where they are.")
+@store_options
+def move(*, run: str, experiment: str, no_children: bool, as_json: bool, **connection: Any) -> None:
+    """Move RUN to EXPERIMENT, with its models, its traces and its children in the same experiment.
+
+    A new name creates the experiment. Forks stay, and no file is copied. Repeat a move that was interrupted.
+    """
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        found = require_unique(metadata, run, find_ref(metadata, run, prefer_run=True))
+        metadata.move_run(found, experiment, children=not no_children)
+    result = {"run": found.id, "experiment": experiment}
+    click.echo(json_text(result) if as_json else printable(f"{found.label} is now in {experiment}"))
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

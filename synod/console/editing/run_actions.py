@@ -1,4 +1,4 @@
-"""Rename, move, delete and restore a selection of runs: a confirmation page, then one transaction for each run."""
+"""Rename, move, delete and restore a selection of runs: a confirmation page, then the change of each run."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.errors import NotCommitted, PermissionDenied, SynodError, Unauthenticated, Unavailable
+from replica.text.plurals import counted
 from synod.console.editing.deletion import delete_permanently
 from synod.console.pages.query_params import parse_ids
 from synod.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
@@ -20,8 +21,13 @@ from synod.console.pages.tables import list_experiments
 from synod.console.rendering import redirect, render_page
 from synod.console.web.forms import local_path, read_form, referring_path
 from synod.metadata import AsyncMetadata, Execution, NotFound
-from synod.metadata.lifecycle.editing import move_run, rename_run
+from synod.metadata.batching import map_concurrently
+from synod.metadata.errors import logger
+from synod.metadata.lifecycle.belongings import read_children
+from synod.metadata.lifecycle.editing import begin_move, complete_moves, rename_run
+from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.lifecycle.trash import set_run_deleted
+from synod.metadata.model import AnyObject
 
 ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
 
@@ -51,21 +57,70 @@ async def change_runs(request: Request) -> Response:
     if action == "purge":
         return await delete_permanently(request, form, runs, back)
     if "confirmed" not in form:
-        choices = await list_experiments(metadata, await metadata.revision()) if action == "move" else []
+        choices, children = [], []
+        if action == "move":
+            revision = await metadata.revision()
+            choices, children = await list_experiments(metadata, revision), await _children(metadata, runs, revision)
         return render_page(
-            request, "change_runs.html", action=action, runs=runs, every="all" in form, choices=choices, back=back
+            request,
+            "change_runs.html",
+            action=action,
+            runs=runs,
+            every="all" in form,
+            choices=choices,
+            children=children,
+            back=back,
         )
+    if action == "move":
+        return await _move(request, form, runs, back)
     backend = metadata.backend
     if action == "rename":
         names = {run.id: form.get(f"name-{run.id}", "").strip() for run in runs}
         runs = [run for run in runs if names[run.id] not in {"", run.name}]
         failures = await _apply(runs, lambda identity: rename_run(backend, identity, names[identity]))
-    elif action == "move":
-        if not (target := form.get("experiment", "").strip()):
-            raise HTTPException(400, "Nothing was changed: name an experiment")
-        failures = await _apply(runs, lambda identity: move_run(backend, identity, target))
     else:
         failures = await _apply(runs, partial(set_run_deleted, backend, deleted=action == "delete"))
+    return _respond(request, runs, failures, back)
+
+
+async def _move(request: Request, form: Form, runs: Sequence[Execution], back: str) -> Response:
+    """Move runs. The dialog always sends ``children``; scripts for releases up to 0.9.0 do not, and move none."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    if not (target := form.get("experiment", "").strip()):
+        raise HTTPException(400, "Nothing was changed: name an experiment")
+    choices = form.getlist("children")
+    if not {"0", "1"}.issuperset(choices):
+        raise HTTPException(400, "Nothing was changed: children must be 1 or 0")
+    left = [] if choices else await _children(metadata, runs, await metadata.revision())
+    failures = await _apply(runs, partial(begin_move, metadata.backend, experiment=target, children="1" in choices))
+    if len(failures) == len(runs):
+        return _respond(request, runs, failures, back)
+    await complete_moves(metadata.backend)
+    response = _respond(request, runs, failures, back)
+    if left:
+        warning = (
+            f"the move has left {counted(len(left), 'child run')} in the former experiment, whose deletion would take "
+            "them. Send children=1 to move them too, or children=0 to leave them"
+        )
+        logger.warning(warning)
+        response.headers["Warning"] = f'299 - "{warning}"'
+    return response
+
+
+async def _children(metadata: AsyncMetadata, runs: Sequence[Execution], revision: int) -> list[AnyObject]:
+    """Return the runs that a move would take along, beyond the selection."""
+    experiments = await read_experiments_of_all(metadata.backend, [run.id for run in runs], revision)
+    groups: dict[frozenset[int], list[int]] = {}
+    for identity, own in experiments.items():
+        groups.setdefault(frozenset(each.id for each in own), []).append(identity)
+    found = await map_concurrently(
+        lambda own: read_children(metadata.backend, groups[own], own, revision), list(groups)
+    )
+    ids = sorted({child for children in found for child in children} - experiments.keys())
+    return [each for each in await metadata.objects_at(ids, revision) if each is not None]
+
+
+def _respond(request: Request, runs: Sequence[Execution], failures: list[tuple[Execution, str]], back: str) -> Response:
     if not failures:
         return redirect(request, back)
     title = f"{len(runs) - len(failures)} of {len(runs)} runs were changed"

@@ -6,16 +6,19 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, Unpack
 
 from cachetools import Cache, LRUCache
 from starlette.requests import Request
 
 from replica.access.passwords import parse_password_token
 from replica.access.teams import team_prefix
-from replica.client import AsyncStore
+from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unauthenticated
+from replica.client.options import OptionFields, make_options
+from replica.client.port import open_port, scheme_of
 from replica.client.teams import teams_of
+from replica.client.transport.shared import SharedPort
 from synod.console.artifacts.pinned import locate_copy
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.auth.password_attempts import PasswordAttempts
@@ -62,7 +65,8 @@ class CallerPool:
     def __init__(self, settings: Settings, connect: Connect, root: ArtifactRoot) -> None:
         self._root = root
         self._settings = settings
-        self._connect = connect
+        is_embedded = connect is connect_async and scheme_of(settings.endpoints) in {"file", "memory"}
+        self._connect = partial(_connect_to_shared, SharedPort(open_port)) if is_embedded else connect
         self._index_cache = IndexCache()
         """Shared by all connections, so that memory does not grow with their number."""
         self.indexes = IndexPool(settings.endpoints)
@@ -180,6 +184,11 @@ class CallerPool:
         metadata.backend.sweeper.on_demand = False
         metadata.backend.db.user = ""  # `Caller` sets it from the read that confirms the rights
         return metadata
+
+
+def _connect_to_shared(port: SharedPort, url: str, **options: Unpack[OptionFields]) -> AsyncStore:
+    """Connect to the console's one embedded replica. A second would find its directory locked, or have other data."""
+    return AsyncStore(url, make_options(options), opener=port.open)
 
 
 async def _require_team(metadata: AsyncMetadata, team: str) -> None:

@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from synod.datasets.content.errors import ContentError
 from synod.datasets.content.manifest import MANIFEST
 from synod.datasets.content.storage.listing import check_name
-from synod.datasets.content.storage.sources import default_location
-from synod.metadata.assets.stored_files import StorageOptions, path_in, uri_in
+from synod.datasets.content.storage.sources import Source, default_location
+from synod.metadata.assets.stored_files import StorageOptions, find_root, hash_file, map_in_threads, path_in, uri_in
 from synod.metadata.backup.occupancy import Occupancy
 from synod.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
 from synod.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
@@ -75,6 +76,7 @@ class FilePlacement:
         self._backend, self._db, self._locations = metadata.backend, metadata.backend.db, Locations(root)
         self._backend.writer.add_root(root)
         self._snapshot, self._catalog, self._root, self._store = snapshot, catalog, root, store
+        self._options = options
         self.copies: dict[str, Copy] = {}
         """By path in the root."""
         self.data_root = default_location()
@@ -118,7 +120,7 @@ class FilePlacement:
             for target, file in _targets(data_path, entry):
                 self.data_copies[target] = Copy(file, label_of(record), may_replace=True)
             return
-        elif not (path := await self._existing_path(record, here)):
+        elif not (path := await self._existing_path(record, here, entry)):
             return
         elif record.kind == "execution":
             self._run_paths[entry.path] = path
@@ -226,7 +228,7 @@ class FilePlacement:
         # A file that was published in place is the user's, even in this directory.
         return path if group is not None and group.kind != "mlflow" else None
 
-    async def _existing_path(self, record: ObjectRecord, here: AnyObject) -> str:
+    async def _existing_path(self, record: ObjectRecord, here: AnyObject, entry: CatalogEntry) -> str:
         """Return where the files of an object that the store has belong, or an empty string to leave them alone."""
         uri = ""
         if isinstance(here, Execution):
@@ -234,9 +236,25 @@ class FilePlacement:
         elif isinstance(here, Artifact) and here.digest == record.digest:
             uri = here.uri
         path = path_in(self._root, uri)
-        if uri and not path:
+        if uri and not path and not await self._is_intact(uri, entry):
             self.conflicts.append(f"{here.label} is here already, outside the artifact root; {uri} is not restored")
         return path or ""
+
+    async def _is_intact(self, uri: str, entry: CatalogEntry) -> bool:
+        """Return True if an object outside the root has all its saved files, so that there is nothing to restore."""
+        # Any writer can set a URI. As in a backup, only a place to which Synod writes, or that was saved, is read.
+        root = find_root(Artifact(id=0, type=FILE_TYPE, uri=uri), [entry.root])
+        if root is None or not (path := path_in(root, uri)):
+            return not entry.files
+
+        def has_content(target: tuple[str, SavedFile]) -> bool:
+            name, file = target
+            try:
+                return hash_file(Source(root, self._options).child(name)) == file.digest
+            except (ContentError, OSError):
+                return False
+
+        return all(await map_in_threads(has_content, _targets(path, entry)))
 
     def relocate(self, record: ObjectRecord) -> ObjectRecord:
         """Return a new object's record with the addresses that its files have here."""

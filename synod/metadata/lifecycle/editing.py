@@ -6,12 +6,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from replica.client.errors import SynodError
 from synod.metadata.backend import Backend
-from synod.metadata.errors import WrongState
-from synod.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from synod.metadata.errors import PartlyMoved, WrongState
 from synod.metadata.lifecycle.experiments import ensure_experiment, read_experiment, write_membership
+from synod.metadata.lifecycle.moves import finish_moves, with_artifact_uri, write_intent
 from synod.metadata.lifecycle.states import read_run
-from synod.metadata.model import ARTIFACT_URI, EXPERIMENT, is_deleted
+from synod.metadata.model import EXPERIMENT, RUNNING, is_deleted
 from synod.metadata.properties import validate_name
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -30,8 +31,14 @@ async def rename_run(backend: Backend, identity: int, name: str) -> None:
     await backend.db.transact("rename run", build, reading=True)
 
 
-async def move_run(backend: Backend, identity: int, experiment: int | str) -> None:
-    """Move a run to an active experiment, which is created if it is named. The run's artifact URI stays."""
+async def move_run(backend: Backend, identity: int, experiment: int | str, *, children: bool = True) -> None:
+    """Move a run with its belongings. See `StoredRuns.move_run`."""
+    await begin_move(backend, identity, experiment, children=children)
+    await complete_moves(backend)
+
+
+async def begin_move(backend: Backend, identity: int, experiment: int | str, *, children: bool) -> None:
+    """Move a run to an active experiment, which is created if it is named. Call `complete_moves` next."""
     await backend.types.define_built_in(EXPERIMENT)
 
     async def build(txn: TransactionBuilder) -> None:
@@ -40,10 +47,24 @@ async def move_run(backend: Backend, identity: int, experiment: int | str) -> No
             target = await ensure_experiment(backend, txn, target, await backend.db.serial())
         if target not in txn.created and is_deleted(found := await read_experiment(backend, txn, target)):
             raise WrongState(f"{found.label} is marked as deleted: restore it first")
-        uri = artifact_uri_of(before, mlflow_experiment_id(*await write_membership(backend, txn, identity, target)))
-        await backend.writer.replace(txn, before, replace(before, custom={**before.custom, ARTIFACT_URI: uri}))
+        former = await write_membership(backend, txn, identity, target)
+        await backend.writer.replace(txn, before, with_artifact_uri(before, former))
+        await write_intent(backend, txn, identity, former, target, children=children)
+        if before.state == RUNNING:
+            txn.warnings.append(
+                f"{before.label!r} has not ended, and its process may still log to its former experiment. Check that "
+                "one before you delete it"
+            )
 
     await backend.db.transact("move run", build, reading=True)
+
+
+async def complete_moves(backend: Backend) -> None:
+    """Make the belongings follow the runs that this client has moved. Raises `PartlyMoved`."""
+    try:
+        await finish_moves(backend, backend.db.newest_revision)
+    except SynodError as error:  # raising it would say that the move had no effect
+        raise PartlyMoved(f"the move was interrupted: {error.reason}") from error
 
 
 async def write_parent(backend: Backend, txn: TransactionBuilder, identity: int, parent: int | None) -> bool:

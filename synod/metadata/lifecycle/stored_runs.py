@@ -1,4 +1,4 @@
-"""The methods of `AsyncMetadata` for runs that this process does not hold: read them, cancel them, and fail dead ones.
+"""The methods of `AsyncMetadata` for runs that this process does not hold: read, move or cancel them, fail dead ones.
 
 A run is an execution in state ``RUNNING`` plus a liveness key under a lease. When the process dies, the key expires,
 and readers see the execution as failed from that revision on. `StoredRuns.reap` makes that permanent.
@@ -15,16 +15,18 @@ from synod.metadata.arguments import id_of, storable_text
 from synod.metadata.assets.ordering import sort_outputs
 from synod.metadata.backend import Backend
 from synod.metadata.errors import WrongState
+from synod.metadata.lifecycle.editing import move_run
 from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX
 from synod.metadata.lifecycle.states import end_run
-from synod.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Execution, Ref
+from synod.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
 from synod.metadata.objects.params import read_params
 from synod.metadata.objects.staging import roll_back_dead
+from synod.metadata.properties import validate_name
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 
 class StoredRuns:
-    """Reads, cancels and reaps runs."""
+    """Reads, moves, cancels and reaps runs."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend, self._db = backend, backend.db
@@ -65,6 +67,22 @@ class StoredRuns:
             found = await self._backend.reader.get(ref, at=self._db.newest_revision)
             raise WrongState(f"{found.label} is {getattr(found, 'state', 'a context')}, and not an unfinished run")
         return ended
+
+    async def move_run(self, ref: Ref, experiment: str | int | Context, *, children: bool = True) -> None:
+        """Move a run to another experiment, with its own models and traces. Its forks stay, and no file is copied.
+
+        Args:
+            experiment: the experiment, its id or its name. A new name creates it.
+            children: also move the descendants that are in an experiment which the run leaves. They keep their others.
+
+        Raises:
+            NotFound: there is no such run, or no experiment with that id.
+            WrongState: the experiment is marked as deleted.
+            PartlyMoved: the run has moved, but not all that belongs to it. Nothing is lost; repeat the call.
+        """
+        is_name = isinstance(experiment, str)
+        target = validate_name("the name of an experiment", experiment) if is_name else id_of(experiment)
+        await move_run(self._backend, id_of(ref), target, children=children)
 
     async def reap(self) -> list[Execution]:
         """Mark the executions whose lease has expired as ``FAILED``, and return them. Any client may call it.

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from synod.metadata.backend import Backend
 from synod.metadata.errors import NotFound
 from synod.metadata.lifecycle.experiments import read_contexts, read_experiment, read_experiments_of_all
+from synod.metadata.lifecycle.moves import finish_moves
 from synod.metadata.model import (
     DEFAULT_EXPERIMENT,
     DELETED_PROPERTY,
@@ -116,6 +117,9 @@ async def set_experiment_deleted(backend: Backend, identity: int, *, deleted: bo
     async def build(txn: TransactionBuilder) -> None:
         await write_mark(backend, txn, await read_experiment(backend, txn, identity), deleted=deleted)
 
+    if deleted:
+        with reclaiming():
+            await finish_moves(backend, db.newest_revision)
     await cascade(await db.read_ids(members, db.newest_revision))
     with reclaiming(when=deleted):
         await db.transact("delete experiment" if deleted else "restore experiment", build, reading=True)

@@ -26,6 +26,7 @@ from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.metrics import merger
 from synod.metadata.model import now_ms
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.holds import ScopedLease
 
 IDLE_S: Final = 300.0
 """A run that uploads less often is merged after each upload, which costs about ten times as much as the upload."""
@@ -107,7 +108,7 @@ class Sweeper:
             if counters:
                 await self._put(keys.sweep_mark, marked)
             return 0
-        async with db.store.lease(LOCK_TTL_S) as lease:
+        async with ScopedLease(db.store, LOCK_TTL_S) as lease:
             if not await self._put(keys.sweep_lock, marked, lease.id):
                 return 0
             merged, busy_s = 0, 0.0

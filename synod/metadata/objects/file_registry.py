@@ -25,7 +25,7 @@ from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifa
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
-from synod.metadata.storage.holds import new_hold_id
+from synod.metadata.storage.holds import ScopedLease, new_hold_id
 from synod.metadata.storage.identity import StoreIdentity
 from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -137,7 +137,7 @@ class FileRegistry:
         Raises:
             LeaseLost: at the end of the block, if the pin may have expired meanwhile.
         """
-        async with self._db.store.lease(PIN_TTL_S, lease=new_hold_id() if hold else 0) as lease:
+        async with ScopedLease(self._db.store, PIN_TTL_S, new_hold_id() if hold else 0) as lease:
 
             async def build(txn: TransactionBuilder) -> None:
                 txn.put(self._keys.pin(lease.id), self._db.actor.encode(), lease=lease.id)

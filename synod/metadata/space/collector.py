@@ -32,6 +32,7 @@ from synod.metadata.objects.file_registry import Release, has_brought, path_of, 
 from synod.metadata.space.garbage import FileGroup, Garbage
 from synod.metadata.space.reports import Deletion, Progress, Reason, Size, ignore_progress
 from synod.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
+from synod.metadata.storage.holds import ScopedLease
 from synod.metadata.storage.keys import LAYOUT_3, trailing_id
 from synod.metadata.storage.transaction import OPERATIONS_MAX
 
@@ -262,7 +263,7 @@ class FileCollector:
     async def _lock_lease(self) -> AsyncLease:
         async with self._granting:
             if self._lease is None:
-                self._lease = await self._cleanup.enter_async_context(self._db.store.lease(LOCK_TTL_S))
+                self._lease = await self._cleanup.enter_async_context(ScopedLease(self._db.store, LOCK_TTL_S))
             return self._lease
 
     async def _condemn(self, group: FileGroup, earlier: KeyValue | None, lease: AsyncLease | None) -> int:

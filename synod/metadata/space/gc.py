@@ -19,6 +19,7 @@ from synod.metadata.assets.renaming import RETIRED
 from synod.metadata.backend import Backend
 from synod.metadata.batching import map_concurrently
 from synod.metadata.errors import InvalidValue
+from synod.metadata.lifecycle.moves import finish_moves
 from synod.metadata.lifecycle.trash import find_taken_by_default
 from synod.metadata.model import (
     ARCHIVED,
@@ -137,6 +138,7 @@ class GarbageCollector:
         if not report.dry_run:
             await backend.deleter.finish_deletions()
             await backend.renamer.finish()
+            await finish_moves(backend, self._db.newest_revision)
         executor = PlanExecutor(backend, report, progress)
         progress("finding deleted objects", 0, 1)
         await executor.delete(partial(self._soft_deleted, policy, report), _SWEEP)

@@ -15,6 +15,8 @@ from synod.metadata.assets.file_tree import overlap
 from synod.metadata.attempts.legacy import is_resumed_since_deletion
 from synod.metadata.backend import Backend
 from synod.metadata.errors import MetadataError, WrongState, referenced
+from synod.metadata.lifecycle.belongings import Belonging, BelongingsReader, Operation, classify_output, takes
+from synod.metadata.lifecycle.moves import read_intents
 from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
@@ -40,7 +42,6 @@ from synod.metadata.storage.trace_keys import TraceKeys
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 Refuse: TypeAlias = Literal["nothing", "models", "outputs"]
 
-_LOGGED_TYPES: Final = frozenset({FILE_TYPE, MODEL_TYPE, LOGGED_MODEL_TYPE})
 _EXPERIMENT_TYPES: Final = frozenset({FILE_TYPE, LOGGED_MODEL_TYPE, DATASET_REFERENCE_TYPE})
 
 
@@ -53,6 +54,11 @@ class Scope(NamedTuple):
     """For garbage collection: spare a target that cannot go, purge one that is a version, and leave child runs."""
     refuse: Refuse = "nothing"
 
+    @property
+    def operation(self) -> Operation:
+        """The operation whose treatment of belongings applies."""
+        return "gc" if self.sweep else "delete"
+
 
 class Node(msgspec.Struct):
     """An object with its edges."""
@@ -64,12 +70,22 @@ class Node(msgspec.Struct):
     stage: str | None = None
     live: bool = False
     has_traces: bool = False
+    leaving_runs: list[int] = []
+    """Of an experiment: the runs that have moved away, and whose belongings have yet to follow."""
+    versions: list[int] = []
+    logged_models: list[int] = []
+    """The versions whose files lie in a logged model, and the reverse. They need have no edge."""
     trained_since_deletion: bool = False
     """A client of an earlier release, which leaves the mark of a soft deletion, has resumed it."""
 
     def neighbours(self, *codes: bytes) -> list[int]:
         """Return the ids at the other ends of the edges with these codes."""
         return [other for code in codes for other in self.edges.get(code, ())]
+
+    @property
+    def belonging(self) -> Belonging | None:
+        """What it is to the run that has produced it."""
+        return classify_output(self.obj.type, self.obj.name)
 
     @property
     def is_version(self) -> bool:
@@ -95,6 +111,7 @@ class Planner:
 
     def __init__(self, backend: Backend, scope: Scope, revision: int) -> None:
         self._backend, self._scope, self._revision = backend, scope, revision
+        self._belongings = BelongingsReader(backend)
         self._nodes: dict[int, Node] = {}
         self._steps: dict[int, Step] = {}
         self._mounted: dict[int, str] = {}
@@ -108,6 +125,7 @@ class Planner:
         while True:
             self._steps, self.kept = {}, dict(spared)
             await self._expand([target for target in targets if target not in spared])
+            await self._find_versions()
             self._spare_used()
             await self._find_mounts()
             refusals = {
@@ -149,7 +167,7 @@ class Planner:
         for output in self._at(node, EdgeCode.OUTPUTS):
             if output.is_version and output.is_purged:
                 continue
-            if output.obj.type in _LOGGED_TYPES:
+            if takes("delete", output.belonging):
                 if self._is_kept_model(output):
                     self._keep(output, "is a model")
                 else:
@@ -160,7 +178,7 @@ class Planner:
                 self._keep(output, "is a declared output")
         if not scope.cascade:
             return
-        if not scope.sweep and not any(isinstance(owner, Context) for owner in step.owners):
+        if takes(scope.operation, Belonging.CHILDREN) and not any(isinstance(owner, Context) for owner in step.owners):
             yield from self._at(node, EdgeCode.CHILD_RUNS)
         for member in self._at(node, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS):
             contexts = self._outside(member, EdgeCode.CONTEXTS, EdgeCode.PARENT_CONTEXTS)
@@ -173,11 +191,23 @@ class Planner:
                 yield member
 
     def _is_kept_model(self, node: Node) -> bool:
-        if self._scope.keep != "models" or node.obj.type == FILE_TYPE:
+        if self._scope.keep != "models" or takes("gc", node.belonging):
             return False
         return node.is_version or (
             DELETED_PROPERTY not in node.obj.custom and bool(self._outside(node, EdgeCode.CONTEXTS))
         )
+
+    async def _find_versions(self) -> None:
+        """Note the versions to which the plan's logged models belong."""
+        models = []
+        for node in (step.node for step in self._steps.values()):
+            if isinstance(node.obj, Artifact) and node.belonging is Belonging.LOGGED_MODELS:
+                node.versions = await self._belongings.versions_of(node.obj, self._revision)
+                models.append(node)
+        await self._load(version for node in models for version in node.versions)
+        for node in models:
+            for version in node.versions:
+                self._nodes[version].logged_models.append(node.obj.id)
 
     def _spare_used(self) -> None:
         """Take the artifacts that stay out of the plan. Each may need others to stay."""
@@ -193,7 +223,7 @@ class Planner:
             if reasons := reasons + (self._users(node) if may_stay else []):
                 del self._steps[node.obj.id]
                 self._keep(node, f"is referenced by {', '.join(reasons[:3])}")
-                pending += node.neighbours(EdgeCode.DEPENDENCIES)
+                pending += node.neighbours(EdgeCode.DEPENDENCIES) + node.logged_models
         self.kept = {identity: reason for identity, reason in self.kept.items() if identity not in self._steps}
 
     async def _find_mounts(self) -> None:
@@ -225,13 +255,19 @@ class Planner:
         users = [f"the alias {alias!r}" for alias in node.aliases]
         users += [f"the stage {node.stage}"] if node.stage else []
         users += [f"{run}, which used it" for run in self._outside(node, EdgeCode.CONSUMERS)]
-        return users + [f"{other.obj.label}, which used it" for other in self._remaining(node, EdgeCode.DEPENDENTS)]
+        dependants = self._remaining(node, EdgeCode.DEPENDENTS)
+        dependants += [self._nodes[version] for version in node.versions if version not in self._steps]
+        return users + list({other.obj.id: f"{other.obj.label}, which used it" for other in dependants}.values())
 
     def _refusal(self, step: Step) -> MetadataError | None:
         node, obj, scope = step.node, step.node.obj, self._scope
         label = f"{obj.label} of {step.owners[-1].label}" if step.owners else obj.label
         if node.live:
             return WrongState(f"{label} is {RUNNING}: wait for its end, or cancel it")
+        if node.leaving_runs:
+            return WrongState(
+                f"the move of run {node.leaving_runs[0]} out of {label} is unfinished: repeat it, or run `synod md gc`"
+            )
         if node.is_version and not step.owners and not scope.sweep:
             return WrongState(f"{label} is a version: archive and purge it instead, which preserves lineage")
         if scope.sweep and step.owners and not isinstance(obj, Artifact) and DELETED_PROPERTY not in obj.custom:
@@ -250,7 +286,7 @@ class Planner:
             return referenced(label, users, remedy='keep="used" (--keep used) deletes the rest' if step.owners else "")
         if scope.cascade or (scope.keep != "nothing" and isinstance(obj, Execution)):
             return None
-        outputs = [output for output in self._remaining(node, EdgeCode.OUTPUTS) if output.obj.type not in _LOGGED_TYPES]
+        outputs = [output for output in self._remaining(node, EdgeCode.OUTPUTS) if output.belonging is None]
         members = self._remaining(node, EdgeCode.CHILD_RUNS, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS)
         parts = [(output.obj, "which it produced") for output in outputs]
         parts += [(member.obj, "which belongs to it") for member in members]
@@ -305,6 +341,8 @@ class Planner:
                 first = TraceKeys(keys).entry(obj.id)
                 (page,) = await db.fetch_pages([Range(first, prefix_end(first), 1, keys_only=True, revision=revision)])
                 node.has_traces = bool(page.items)
+                intents = await read_intents(self._backend, revision)
+                node.leaving_runs = [intent.run for intent in intents if obj.id in intent.left]
         await self._load_liveness([node.obj for node in nodes if isinstance(node.obj, Execution)])
         await self._load_promotions([node.obj for node in nodes if isinstance(node.obj, Artifact)])
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Final
 
 from replica.client import AsyncLease, AsyncStore, SynodError
+from replica.client.transport.background import spawn_background
 from replica.kv.operations import HOLD_LEASES
 
 HOLD_TTL_S: Final = 60.0
@@ -29,14 +31,36 @@ class _Hold:
     """A class, since an ending loop would close a generator concurrently with the unfinished export that uses it."""
 
     def __init__(self, store: AsyncStore) -> None:
-        self._store = store
-        self._lease: AsyncLease | None = None
+        self._lease = ScopedLease(store, HOLD_TTL_S, new_hold_id())
+        self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> None:
         with suppress(SynodError):
-            self._lease = await self._store.lease(HOLD_TTL_S, lease=new_hold_id())
+            await self._stack.enter_async_context(self._lease)
 
     async def __aexit__(self, *exc_info: object) -> None:
-        if self._lease is not None:
-            with suppress(SynodError):  # it expires
-                await self._lease.revoke()
+        with suppress(SynodError):  # it expires
+            await self._stack.aclose()
+
+
+class ScopedLease:
+    """A lease that is revoked after its block, or left to expire if the event loop is ending.
+
+    `asyncio.run` cancels all tasks, those of the connection too, and then waits for the blocks that were unfinished.
+    A revocation would get no reply there, and wait out its timeout. An idle task shows whether that has happened.
+    """
+
+    def __init__(self, store: AsyncStore, ttl_s: float, lease: int = 0) -> None:
+        self._store, self._ttl_s, self._id = store, ttl_s, lease
+
+    async def __aenter__(self) -> AsyncLease:
+        self._lease = await self._store.lease(self._ttl_s, lease=self._id)
+        self._idle = spawn_background(asyncio.get_running_loop(), asyncio.Event().wait(), "synod-scoped-lease")
+        return self._lease
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        if self._idle.cancelling():
+            self._lease.abandon()
+        else:
+            self._idle.cancel()
+            await self._lease.__aexit__(*exc_info)

@@ -189,6 +189,7 @@ class Keys:
         self.origins = content + b"h/"
         self.alias_stamps = self.origins + b"@"
         """They lie among the origins, which earlier releases neither check nor delete."""
+        self.moves = self.origins + b">"
         self.unwritten = content + b"layout?"
         """A key that never exists."""
 
@@ -329,6 +330,10 @@ class Keys:
     def fence(self, identity: int) -> bytes:
         """Marks an execution as resumed. Its revision is the fencing token."""
         return self.fences + hexadecimal(identity)
+
+    def move(self, run: int) -> bytes:
+        """Marks a run whose belongings may still be in the experiment that it has left."""
+        return self.moves + hexadecimal(run)
 
     def deletion(self, identity: int) -> bytes:
         """Marks a deleted object whose related keys may still exist."""

@@ -155,6 +155,8 @@ class TraceRecord(msgspec.Struct, omit_defaults=True):
 
     It holds none of the trace's data. Release 0.6.0 drops it when it changes the record.
     """
+    logged_to: int = 0
+    """The experiment to which its client sends it, if it has since moved with its run. Release 0.9.0 drops it."""
 
 
 def parse_json(text: Any) -> Any:

@@ -180,6 +180,8 @@ class TraceStore:
             has_usage=TOKEN_USAGE in trace.info.metadata or COST in trace.info.metadata,
             replacements=before.replacements if before else 0,
         )
+        if before and before.logged_to == experiment:  # a repeated import does not undo a move
+            record.experiment, record.logged_to = before.experiment, experiment
         uploaded = trace.files.get(UPLOADED_SPANS)
         if before and uploaded is not None and await asyncio.to_thread(self.files.has_other_spans, record, uploaded):
             record.replacements += 1
@@ -192,7 +194,7 @@ class TraceStore:
         record.batches = [await self.write_batch(spans)] if spans else []
 
         async def replace(txn: TransactionBuilder, _current: TraceRecord | None) -> TraceRecord:
-            await txn.require_object(self._keys, experiment)
+            await txn.require_object(self._keys, record.experiment)
             return record
 
         await self.update(trace.info.trace_id, replace)

@@ -30,7 +30,7 @@ class _Idle(NamedTuple):
 class ConnectionCache:
     """Keeps the connection of the last successful call for `IDLE_S`. Thread-safe.
 
-    Calls share a connection only to a ``file:`` store, which a process cannot open twice.
+    Concurrent calls have a connection each.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class ConnectionCache:
         ``work`` is repeated with a new connection if another cluster has taken over the addresses.
         """
         if scheme_of(url) == "file":
-            return self._discard_on_error(FILE_STORES.borrow(url, options), work)
+            return self._discard_on_error(FILE_STORES.connect(url, options), work)
         store = self._swap(None)
         if store is not None:
             if (store.url, store.options) == (url, options):

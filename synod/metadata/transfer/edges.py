@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
+from synod.metadata.lifecycle.belongings import classify_output, takes
 from synod.metadata.lifecycle.experiments import experiments_among
 from synod.metadata.model import Execution
 from synod.metadata.storage.keys import EDGE_CODES
@@ -65,10 +66,10 @@ class EdgeLoader:
         if not (others := owners - self._owners[edge.source]):
             return False
         (run,) = await backend.reader.read_stored([identity], revision)
-        if not isinstance(run, Execution):
+        if run is None or (edge.kind == "member" and not await experiments_among(backend, others, revision)):
             return False
-        if edge.kind == "member" and not await experiments_among(backend, others, revision):
-            return False
+        if not isinstance(run, Execution):  # it has moved with its run, which is reported
+            return takes("move", classify_output(run.type, run.name))
         what = "experiment" if edge.kind == "member" else "parent run"
         self._report.conflicts.append(f"{run.label} has another {what} here, and keeps it")
         return True

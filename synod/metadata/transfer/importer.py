@@ -152,7 +152,7 @@ class Importer:
                 await promotions.load_withdrawal(alias)
 
     def _has_trace(self, trace: TraceRecord) -> bool:
-        return self._scope is None or trace.experiment in self._scope.whole_contexts
+        return self._scope is None or trace.experiment in self._scope.whole_contexts or trace.id in self._scope.traces
 
     async def _load_traces(self, traces: TraceStore | None, batches: Iterable[list[TraceRecord]]) -> None:
         """Import traces. Their store is opened only if there are any."""

@@ -13,6 +13,7 @@ from synod.metadata.assets.models import is_prompt
 from synod.metadata.assets.renaming import RETIRED, restored_name
 from synod.metadata.attempts.history import RunHistory
 from synod.metadata.batching import batched
+from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging
 from synod.metadata.model import (
     DELETED_PROPERTY,
     FILE_TYPE,
@@ -29,7 +30,7 @@ from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.attempts import MediaFilter, is_resumed
 from synod.metadata.transfer.conflicts import ConflictResolver, suffix_of
 from synod.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
-from synod.metadata.transfer.plan import Decision, ImportPlan, label_of
+from synod.metadata.transfer.plan import Decision, ImportPlan, label_of, mlflow_run_id
 from synod.metadata.transfer.records import ObjectRecord
 from synod.metadata.transfer.report import ImportReport
 from synod.metadata.transfer.selection import Scope
@@ -96,7 +97,16 @@ class ImportPlanner:
             for batch in batched((record for record in neighbours if record.id not in plan.decisions), BATCH_OBJECTS):
                 decisions = zip(batch, await self._resolver().decide(batch), strict=True)
                 plan.decisions |= {record.id: decision for record, decision in decisions if decision.action != "add"}
+            self._report_missing_sources(report)
         return plan
+
+    def _report_missing_sources(self, report: ImportReport) -> None:
+        """Count the selected forks that read their beginning from a run which is neither selected nor here."""
+        sources = Counter(source for fork, source in self._source.fork_sources.items() if self.is_selected(fork))
+        for record in self._source.read(ObjectRecord) if sources else ():
+            if record.kind == "execution" and record.id not in self.plan.decisions:
+                forks = sources[mlflow_run_id(record)]
+                report.left_out += Counter({TREATMENTS["backup"][Belonging.SHARED_CURVES]: forks})
 
     async def decide_again(self, record: ObjectRecord, final: ObjectRecord) -> Decision:
         """Decide about an object that another client has got in the way of. ``final`` has its addresses here."""

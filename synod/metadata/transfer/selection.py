@@ -2,10 +2,10 @@
 
 | Selected | Comes with |
 | --- | --- |
-| a run | its outputs, child runs, experiments and other contexts, and MLflow's records of its data sets |
+| a run | its belongings, other outputs, experiments and other contexts, and MLflow's records of its data sets |
 | an experiment | its runs, other members, child contexts and traces |
 | a model or another asset | all its versions |
-| a version | its model's description and tags, and what it was derived from |
+| a version | its model's description and tags, its logged model, and what it was derived from |
 
 Other neighbours, such as a run's inputs, are linked if the store has them.
 """
@@ -13,15 +13,22 @@ Other neighbours, such as a run's inputs, are linked if the store has them.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from synod.metadata.arguments import as_tuple
 from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.identifiers import EXPERIMENT_PREFIX
-from synod.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, REGISTERED_MODEL_TYPE, SERIAL_BITS
+from synod.metadata.lifecycle.belongings import logged_model_uris, run_of_logged_model, run_of_trace
+from synod.metadata.model import (
+    DATASET_REFERENCE_TYPE,
+    EXPERIMENT,
+    LOGGED_MODEL_TYPE,
+    REGISTERED_MODEL_TYPE,
+    SERIAL_BITS,
+)
 from synod.metadata.transfer.plan import mlflow_run_id
-from synod.metadata.transfer.records import ObjectRecord
+from synod.metadata.transfer.records import ObjectRecord, TraceRecord
 from synod.metadata.transfer.staging import StagedRecords
 
 Names = str | int | Iterable[str | int]
@@ -52,6 +59,8 @@ class Scope(NamedTuple):
     """The contexts that come with all that they hold."""
     neighbours: set[str]
     """Other objects that have an edge to a selected one."""
+    traces: set[str]
+    """The traces of the selected runs."""
 
 
 def resolve(selection: Selection, source: StagedRecords) -> Scope | None:
@@ -91,9 +100,42 @@ def resolve(selection: Selection, source: StagedRecords) -> Scope | None:
     for version, asset in assets.items():
         if asset in model_contexts:
             needs[version].append(model_contexts[asset])
+    for owner, model in _find_logged_models(source):
+        needs[owner].append(model)
     whole = _reachable((ids[0] for ids in experiments.values()), parts)
     objects = _reachable([*whole, *(each for ids in (*runs.values(), *models.values()) for each in ids)], needs)
-    return Scope(objects, whole, _read_neighbours(source, objects))
+    traces = _find_traces(source, objects)
+    objects.update(traces.values())
+    return Scope(objects, whole, _read_neighbours(source, objects), set(traces))
+
+
+def _find_logged_models(source: StagedRecords) -> Iterator[tuple[str, str]]:
+    """Yield the ids of a run or a version, and of a logged model that belongs to it even without an edge."""
+    by_run: dict[str, list[str]] = defaultdict(list)
+    by_uri = {}
+    for record in source.read(ObjectRecord):
+        if record.type == LOGGED_MODEL_TYPE:
+            by_run[run_of_logged_model(record.custom)].append(record.id)
+            by_uri[record.uri.rstrip("/")] = record.id
+    for record in source.read(ObjectRecord) if by_uri else ():
+        if record.kind == "execution" and (run_id := mlflow_run_id(record)):
+            yield from ((record.id, model) for model in by_run[run_id])
+        elif record.asset:
+            uris = logged_model_uris(record.uri, record.custom)
+            yield from ((record.id, by_uri[uri]) for uri in uris if uri in by_uri)
+
+
+def _find_traces(source: StagedRecords, objects: set[str]) -> dict[str, str]:
+    """Return the experiment of each trace that belongs to a run among the objects."""
+    runs = {
+        mlflow_run_id(each) for each in source.read(ObjectRecord) if each.kind == "execution" and each.id in objects
+    }
+    found = {}
+    for trace in source.read(TraceRecord):
+        metadata = trace.info.get("metadata")
+        if isinstance(metadata, dict) and (run_id := str(run_of_trace(metadata))) and run_id in runs:
+            found[trace.id] = trace.experiment
+    return found
 
 
 def _number_of(record: ObjectRecord) -> str | None:

@@ -146,7 +146,8 @@ class LoggedModelStore:
         if deleted != [DEFAULT_EXPERIMENT]:
             return bool(deleted)
         runs = await self._db.read_ids(self._db.keys.edges_of(model.id, EdgeCode.PRODUCERS), revision)
-        return not any(map(find_other_home, (await read_experiments_of_all(self._backend, runs, revision)).values()))
+        experiments = await read_experiments_of_all(self._backend, [model.id, *runs], revision)
+        return not any(map(find_other_home, experiments.values()))
 
     async def info(self, model_id: str, at: int | None = None) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""

@@ -12,6 +12,8 @@ from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
 from synod.metadata.backend import Backend
 from synod.metadata.batching import map_concurrently
+from synod.metadata.identifiers import MODEL_PREFIX
+from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.mlflow.errors import invalid, not_found
 from synod.metadata.mlflow.models import mapping
 from synod.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
@@ -83,12 +85,22 @@ class RegistryReader:
         """Return the URI that a version records for MLflow's clients."""
         details = await self.details(version, revision)
         uri = details.storage_location or details.source
-        if uri.startswith("runs:/") and parse_path(version.uri):
+        if uri.startswith("runs:/") and (path := parse_path(version.uri)):
             # The client would ask the run for its directory. It may have been deleted, and another may have its id.
             run = await self._db.get_key(self._keys.external(uri.split("/")[1]), revision)
             if run is None or not await self.is_output(version, int(run.value), revision):
                 return self.locations.to_mlflow(version.uri)
+            if path.name.startswith("m-") and not await self._is_beside_run(path.name, int(run.value), revision):
+                return self.locations.to_mlflow(version.uri)
         return uri
+
+    async def _is_beside_run(self, model_id: str, run: int, revision: int) -> bool:
+        """Return True if a logged model is in a run's experiment, the only one in which the client looks for it."""
+        model = await self._db.get_key(self._keys.external(MODEL_PREFIX + model_id), revision)
+        if model is None:
+            return False
+        experiments = await read_experiments_of_all(self._backend, [run, int(model.value)], revision)
+        return any(each in experiments[int(model.value)] for each in experiments[run][:1])
 
     async def output_at(self, run: Execution, uri: str, revision: int) -> Artifact | None:
         """Return a version of a run whose files MLflow's clients download from a URI."""

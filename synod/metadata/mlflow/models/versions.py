@@ -13,6 +13,7 @@ from synod.metadata.assets.models import VersionFiles, is_prompt
 from synod.metadata.assets.stages import ACTIVE_STAGES
 from synod.metadata.backend import Backend
 from synod.metadata.errors import Referenced
+from synod.metadata.lifecycle.belongings import read_copied_dependencies
 from synod.metadata.mlflow.entities import Pair
 from synod.metadata.mlflow.errors import MlflowError, invalid
 from synod.metadata.mlflow.models import mapping
@@ -94,7 +95,10 @@ class ModelVersionStore:
                 run_link=run_link,
             )
             custom = mapping.details_property(details)
-            created = await self._models.write_version(txn, asset, files, logged=logged, custom=custom)
+            shared = (
+                await read_copied_dependencies(self._backend, found.original, txn.revision) if found.original else []
+            )
+            created = await self._models.write_version(txn, asset, files, logged=logged + shared, custom=custom)
             await self._backend.tags.write_first(txn, created.id, native_tags)
             if run is not None:
                 await self._backend.writer.link(txn, "output", run.id, created.id, files.role)

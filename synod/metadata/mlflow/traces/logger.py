@@ -220,7 +220,7 @@ class TraceLogger:
         if record is None:
             runs = await self._traces.table.pop_pending_links(txn, trace_id)
             return TraceRecord(experiment, self._identity.id, TraceInfo(trace_id=trace_id, time_ms=time_ms, runs=runs))
-        if record.experiment != experiment:
+        if experiment not in {record.experiment, record.logged_to}:
             raise invalid(f"Trace with ID '{trace_id}' already exists in another experiment.")
         return record
 
