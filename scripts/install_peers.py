@@ -219,6 +219,7 @@ PEERS = {
         install_from_pypi, ("mlflow==3.19.0", "torch", "transformers", "accelerate", "lightning"), default=False
     ),
     "postgresql": Peer(install_from_conda_forge, ("postgresql==18.6",), default=False),
+    "mysql": Peer(install_from_conda_forge, ("mysql-server==9.6.0", "pymysql"), default=False),
     "old-sqlite": Peer(install_old_sqlite, ("sqlite==3.26.0",), default=False),
     "traefik": Peer(install_from_conda_forge, ("traefik==3.7.1",), ("traefik",), default=False),
     "compose": Peer(install_from_conda_forge, ("docker-compose==5.5.1",), ("docker-compose",), default=False),

@@ -302,7 +302,9 @@ class History:
 
 
 @pytest.mark.parametrize("batch", range(math.ceil(FRESH_EXAMPLES / 100) or 1))
-@hypothesis.settings(law, max_examples=BATCH_EXAMPLES or 3, phases=["explicit", "generate"])  # short, and slow to shrink
+@hypothesis.settings(
+    law, max_examples=BATCH_EXAMPLES or 3, phases=["explicit", "generate"]
+)  # short, and slow to shrink
 @given(is_default_older=st.booleans(), steps=STEPS)
 @example(is_default_older=True, steps=[("trash", "default", "mlflow"), ("gc", "", "cli"), ("restore", "", "python")])
 @example(is_default_older=False, steps=[("delete", "paper", "cli"), ("restore", "", "cli")])

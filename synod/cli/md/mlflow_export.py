@@ -18,8 +18,8 @@ from synod.cli.md.common import check_source, open_metadata
 CLIENT_DEFAULTS: Final = {
     "MLFLOW_DISABLE_TELEMETRY": "true",
     "MLFLOW_SUPPRESS_PRINTING_URL_TO_STDOUT": "true",
-    # A retried request may create a run or a version twice. A repeated export looks at the server first.
-    "MLFLOW_HTTP_REQUEST_MAX_RETRIES": "0",
+    "MLFLOW_LOGGING_LEVEL": "ERROR",
+    "MLFLOW_ENABLE_ARTIFACTS_PROGRESS_BAR": "false",
 }
 
 
@@ -42,13 +42,21 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
         try:
             report = export_to_mlflow(metadata, url, at=at, artifacts=artifacts, progress=_show_progress)
         except ExportStopped as error:
+            for line in error.report.moved:  # the next export finds them in place, and would not name them
+                click.echo(f"moved: {printable(line)}", err=True)
             fail(printable(str(error)), FAILED)
     if as_json:
         click.echo(json_text(msgspec.to_builtins(report)))
     else:
         for label, counts in (("added", report.added), ("there already", report.there)):
             click.echo(f"{label}: {', '.join(f'{count} {kind}' for kind, count in counts.items()) or 'nothing'}")
-        for label, lines in (("left out", report.left_out), ("failed", report.failed)):
+        sections = {
+            "left out": report.left_out,
+            "left alone": report.left_alone,
+            "moved": report.moved,
+            "failed": report.failed,
+        }
+        for label, lines in sections.items():
             for line in lines:
                 click.echo(f"{label}: {printable(line)}")
     if report.failed:

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from synod.console.artifacts.root import Entry
-from synod.metadata.assets.media_names import THUMBNAIL, parse_media_name
+from synod.metadata.assets.media_names import THUMBNAIL, find_missing_thumbnails, parse_media_name
 
 
 def with_thumbnails(directory: str, entries: list[Entry]) -> list[Entry]:
     """Add the missing thumbnails to the listing of a directory in a run's tree."""
     if directory != "images":
         return entries
-    stems = {entry.name.rpartition(".")[0] for entry in entries}
-    added = []
-    for entry in entries:
-        stem, _, extension = entry.name.rpartition(".")
-        name = None if entry.is_directory else parse_media_name(f"{directory}/{entry.name}")
-        if name and not name.is_thumbnail and "%" not in stem and stem + THUMBNAIL not in stems:
-            added.append(Entry(f"{stem}{THUMBNAIL}.{extension}", entry.size))
+    sizes = {f"images/{entry.name}": entry.size for entry in entries if not entry.is_directory}
+    added = [
+        Entry(path.removeprefix("images/"), sizes[image]) for path, image in find_missing_thumbnails(sizes).items()
+    ]
     return sorted([*entries, *added], key=lambda entry: entry.name) if added else entries
 
 

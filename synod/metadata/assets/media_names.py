@@ -11,7 +11,7 @@ hexadecimal digits of each of its bytes.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
@@ -67,6 +67,22 @@ def parse_media_name(path: str) -> MediaName | None:
     kind, key, step, time_ms, unique, thumbnail, extension = match.groups()
     key = unquote(re.sub("[~#]", "/", key).replace("=", "%"))
     return MediaName(kind, key, int(step), int(time_ms), unique, extension, bool(thumbnail))  # type: ignore[arg-type]
+
+
+def find_missing_thumbnails(paths: Collection[str]) -> dict[str, str]:
+    """Return the path of each thumbnail that a run's tree lacks, with that of the image, which can serve as it."""
+    stems, missing = {path.rpartition(".")[0] for path in paths}, {}
+    for path in paths:
+        name, (stem, _, extension) = parse_media_name(path), path.rpartition(".")
+        if (
+            name
+            and name.kind == "images"
+            and not name.is_thumbnail
+            and "%" not in stem
+            and stem + THUMBNAIL not in stems
+        ):
+            missing[f"{stem}{THUMBNAIL}.{extension}"] = path
+    return missing
 
 
 def step_of(path: str | None, custom: Mapping[str, Any]) -> int | None:

@@ -1,7 +1,8 @@
 """The export of a store to an MLflow server, through MLflow's client. It needs the extra ``mlflow``.
 
-`source` reads one revision as MLflow's entities. `runs`, `logged_models` and `registry` write them to the `target`, in
-the order that `job` gives. `limits` fits names and values to MLflow's, and `report` lists what was not copied as it is.
+`source` reads one revision as MLflow's entities. `experiments`, `runs`, `logged_models`, `registry` and `files` write
+them to the `target`, in the order that `job` gives. `limits` fits names and values to MLflow's, `imports` finds the
+values that the server may have newer, `retries` repeats requests, and `report` lists what was not copied as it is.
 
 **The server holds all state.** The request that creates a copy also tags it with its original's uid, so an export that
 is killed at any point finds its copies again. Every other write is idempotent, or is compared with the server first.

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from mlflow.entities import ViewType
-
 from synod.metadata.lifecycle.trash import find_other_home
 from synod.metadata.mlflow.entities import ACTIVE, to_pairs
 from synod.metadata.mlflow.validation import EXPERIMENT_TAG_CHARACTERS_MAX
 from synod.metadata.model import DEFAULT_EXPERIMENT, AnyObject, Context, is_deleted
-from synod.metadata.to_mlflow.limits import fit_pairs, property_tags
+from synod.metadata.to_mlflow.imports import ImportReader
+from synod.metadata.to_mlflow.limits import property_tags, with_hash
 from synod.metadata.to_mlflow.source import SourceStore, uid_of
-from synod.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
+from synod.metadata.to_mlflow.target import UID_TAG, TargetServer, to_dict
 
 FALLBACK_NAME: Final = "Default"
 
@@ -22,35 +21,57 @@ class ExperimentCopier:
 
     def __init__(self, source: SourceStore, target: TargetServer) -> None:
         self._source, self._target, self._client = source, target, target.client
-        found = list(all_pages(self._client.search_experiments, ViewType.ALL))
-        self.existing: list[str] = [each.experiment_id for each in found]
+        found = list(target.experiments)
         self._by_name = {each.name: each for each in found}
         self._by_uid = {each.tags.get(UID_TAG): each for each in found}
+        imported = source.imports(
+            ImportReader.experiments, [(each.experiment_id, each.creation_time) for each in found]
+        )
+        self._originals = dict(zip(imported, found, strict=True))
         self._ids: dict[int, str] = {}
 
     def copy(self, experiment: Context) -> None:
         """Create an experiment unless the server has it, and set its tags."""
         target, label, uid = self._target, experiment.label, uid_of(experiment)
-        there = self._by_uid.get(uid) or self._by_name.get(experiment.name)
+        original, name = self._originals.get(experiment.id), experiment.name or ""
+        there = self._by_uid.get(uid) or original or self._by_name.get(name)
+        if there is None and target.collate is not str:
+            there = self._client.get_experiment_by_name(name)  # on MySQL, ``default`` is the server's ``Default``
+            if there is not None and name != DEFAULT_EXPERIMENT:
+                there, name = None, with_hash(name, name)
         if there is not None and there.lifecycle_stage != ACTIVE:
             target.report.failed.append(f"{label} is deleted in MLflow, so its runs are not copied: restore it there")
             return
-        copy = there.experiment_id if there else self._client.create_experiment(experiment.name, tags={UID_TAG: uid})
-        self._ids[experiment.id] = copy
+        copy = self._ids[experiment.id] = there.experiment_id if there else self._create(name, {UID_TAG: uid})
         target.report.count("experiments", is_new=there is None)
-        if there is not None and there.name != experiment.name:
-            target.note_for(label)(f"it keeps the name {there.name!r} in MLflow")
+        if (name := there.name if there else name) != experiment.name:
+            target.note_for(label)(f"it has the name {name!r} in MLflow")
+        imported = None
+        if there is not None and (there is original or there.creation_time == experiment.create_time_ms):
+            imported = self._source.imports(ImportReader.of_experiment, experiment.id, (copy, there.creation_time))
         tags = property_tags(experiment.custom | experiment.properties)
         tags |= to_dict(to_pairs(self._source.metadata.tags(experiment, at=self._source.revision)))
-        for key, value in fit_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX, target.note_for(label)).items():
-            if there is None or there.tags.get(key) != value:
-                with target.skipping(f"{label}: the tag {key!r}"):
-                    self._client.set_experiment_tag(copy, key, value)
+        theirs = there.tags if there else {}
+        for key, value in target.changed_tags(label, imported, tags, theirs, EXPERIMENT_TAG_CHARACTERS_MAX):
+            with target.skipping(f"{label}: the tag {key!r}"):
+                self._client.set_experiment_tag(copy, key, value)
+
+    def _create(self, name: str, tags: dict[str, str]) -> str:
+        return self._target.write_once(
+            lambda: str(self._client.create_experiment(name, tags=tags)), lambda: self._find(name)
+        )
+
+    def _find(self, name: str) -> str | None:
+        there = self._client.get_experiment_by_name(name)
+        return None if there is None else str(there.experiment_id)
 
     def choose_for(self, obj: AnyObject) -> str | None:
         """Return the server's experiment for an object, or None if that has failed. ``default`` is the last choice."""
-        live = [each for each in self._source.experiments_of(obj) if not is_deleted(each)]
+        experiments = self._source.experiments_of(obj)
+        live = [each for each in experiments if not is_deleted(each)]
         if not live:
+            if experiments and obj.kind == "execution":
+                self._target.note_for(obj.label)(f"its experiment is in the trash, so it is in {FALLBACK_NAME!r}")
             return self.fallback()
         chosen = find_other_home(live) or live[0]
         for other in live:
@@ -60,5 +81,4 @@ class ExperimentCopier:
 
     def fallback(self) -> str:
         """Return the server's experiment for what has none."""
-        there = self._client.get_experiment_by_name(FALLBACK_NAME)
-        return str(there.experiment_id if there else self._client.create_experiment(FALLBACK_NAME))
+        return self._find(FALLBACK_NAME) or self._create(FALLBACK_NAME, {})

@@ -7,6 +7,7 @@ import math
 import posixpath
 import re
 import sys
+import unicodedata
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, TypeAlias
 
@@ -18,10 +19,14 @@ from synod.metadata.objects.file_registry import MANIFEST
 
 Note: TypeAlias = Callable[[str], None]
 
+Collation: TypeAlias = Callable[[str], str]
+"""Gives the same result for the names that a server takes for the same."""
+
 DIGEST_CHARACTERS_MAX: Final = 36
 PARAM_CHARACTERS_MAX: Final = 6000
 
 _NOT_IN_KEYS: Final = re.compile(r"[^/\w.\- :]")
+_NOT_IN_MODEL_NAMES: Final = re.compile(r"[/:]")
 
 
 def fingerprint(*parts: object) -> str:
@@ -29,28 +34,55 @@ def fingerprint(*parts: object) -> str:
     return hashlib.sha256(msgspec.msgpack.encode(parts, order="deterministic")).hexdigest()[:32]
 
 
-def fit_keys(kind: str, names: Collection[str], note: Note) -> dict[str, str]:
-    """Return a distinct key for each name. ``recall@5`` becomes ``recall_5``, with a hash if that is taken."""
-    keys, taken = {}, set(names)
-    for name in sorted(names):
-        key = _NOT_IN_KEYS.sub("_", name)
-        if posixpath.normpath(key) != key or key == "." or key.startswith(("..", "/")):  # a key must be a plain path
-            key = re.sub(r"[/.]", "_", key)
-        if len(key) > KEY_CHARACTERS_MAX or (key != name and key in taken):
-            key = f"{key[: KEY_CHARACTERS_MAX - 9]}_{fingerprint(name)[:8]}"
+def fold(name: str) -> str:
+    """Return a name as MySQL's default collations compare it: without case, accents and final spaces."""
+    letters = (each for each in unicodedata.normalize("NFKD", name) if not unicodedata.combining(each))
+    return "".join(letters).casefold().rstrip(" ")
+
+
+def with_hash(key: str, name: str) -> str:
+    """Return a key that only this name gets."""
+    return f"{key[: KEY_CHARACTERS_MAX - 9]}_{fingerprint(name)[:8]}"
+
+
+def to_plain_key(kind: str, name: str) -> str:
+    """Return a name without the characters that MLflow does not allow in one of its kind."""
+    if kind.startswith("logged model"):  # the keys of its parameters and tags may have any
+        return name
+    key = (_NOT_IN_MODEL_NAMES if kind == "model" else _NOT_IN_KEYS).sub("_", name)
+    if posixpath.normpath(key) != key or key == "." or key.startswith(("..", "/")):  # a key must be a plain path
+        key = re.sub(r"[/.]", "_", key)
+    return key
+
+
+def fit_keys(
+    kind: str, names: Collection[str], note: Note, collate: Collation = str, present: Collection[str] = ()
+) -> dict[str, str]:
+    """Return a distinct key for each name. ``recall@5`` becomes ``recall_5``, with a hash if that is taken.
+
+    Of names that the server takes for the same, such as ``K`` and ``k``, one that is ``present`` there keeps its key.
+    """
+    keys, taken, spellings = {}, set[str](), {collate(key): key for key in present}
+    for name in sorted(names, key=lambda name: (to_plain_key(kind, name) != name, name)):
+        key = to_plain_key(kind, name)
+        is_taken = collate(key) in taken or spellings.get(collate(key), key) != key
+        if len(key) > KEY_CHARACTERS_MAX or is_taken:
+            key = with_hash(key, name)
         if key != name:
             note(f"MLflow does not allow the name of the {kind} {name!r}, which is {key!r} there")
         keys[name] = key
-        taken.add(key)
+        taken.add(collate(key))
     return keys
 
 
-def fit_pairs(kind: str, pairs: Mapping[str, str], limit: int, note: Note) -> dict[str, str]:
+def fit_pairs(
+    kind: str, pairs: Mapping[str, str], limit: int, note: Note, collate: Collation, *, present: Collection[str]
+) -> dict[str, str]:
     """Return parameters or tags with valid keys, and with values of at most ``limit`` characters."""
     for name, value in pairs.items():
         if len(value) > limit:
             note(f"the {kind} {name!r} is cut from {len(value)} to {limit} characters")
-    return {key: pairs[name][:limit] for name, key in fit_keys(kind, pairs, note).items()}
+    return {key: pairs[name][:limit] for name, key in fit_keys(kind, pairs, note, collate, present).items()}
 
 
 def fit_digest(digest: str) -> str:

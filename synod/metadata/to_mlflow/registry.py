@@ -7,18 +7,23 @@ export must know the next number.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from synod.metadata.assets.models import is_prompt
 from synod.metadata.mlflow.models.entities import RegisteredModel
-from synod.metadata.model import RESERVED
+from synod.metadata.mlflow.models.mapping import VersionDetails, details_of
+from synod.metadata.model import DESCRIPTION_TAG, RESERVED, Artifact
 from synod.metadata.storage.file_paths import parse_path
-from synod.metadata.to_mlflow.limits import fit_pairs, property_tags
+from synod.metadata.to_mlflow.imports import ImportedFields, ImportReader
+from synod.metadata.to_mlflow.limits import fit_keys, property_tags, to_plain_key, with_hash
 from synod.metadata.to_mlflow.logged_models import LoggedModelCopier
 from synod.metadata.to_mlflow.runs import RunCopy
 from synod.metadata.to_mlflow.source import SourceStore, SourceVersion, uid_of
-from synod.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
+from synod.metadata.to_mlflow.target import OWN_TAGS, UID_TAG, TargetServer, all_pages, get_or_none, to_dict
+
+NAME_TAG: Final = OWN_TAGS + "name"
+"""On a model that has another name on the server: its name in Synod."""
 
 PLACEHOLDER: Final = "placeholder"
 TAG_CHARACTERS_MAX: Final = 100_000
@@ -37,59 +42,134 @@ class RegistryCopier:
         for version in all_pages(self._client.search_model_versions):
             self._versions.setdefault(version.name, []).append(version)
 
-    def copy(self, model: RegisteredModel) -> None:
-        """Create a model unless the server has it, and bring it up to date."""
-        label, report = f"the model {model.name!r}", self._target.report
+    def name_copies(self, models: Sequence[RegisteredModel]) -> dict[str, str]:
+        """Return the name that each model has on the server. A copy keeps the one that an earlier export gave it."""
+        names = fit_keys("model", [each.name for each in models], lambda _: None, self._target.collate, self._models)
+        for model in models:
+            plain = to_plain_key("model", model.name)
+            for name in (plain, with_hash(plain, model.name)):
+                if name in self._models and self._models[name].tags.get(NAME_TAG, name) == model.name:
+                    names[model.name] = name
+        return names
+
+    def copy(self, model: RegisteredModel, name: str) -> None:
+        """Create a model under a name unless the server has it, and bring it up to date."""
+        label, target, client = f"the model {model.name!r}", self._target, self._client
         if is_prompt(to_dict(model.tags)):
-            report.left_out.append(f"the prompt {model.name!r}")
+            target.report.left_out.append(f"the prompt {model.name!r}")
             return
         # A model or a version that was imported from this server has its original's creation time.
-        uid, there = str(model.creation_timestamp), self._models.get(model.name)
-        if (
-            there
-            and self._versions.get(model.name)
-            and uid not in {there.tags.get(UID_TAG), str(there.creation_timestamp)}
-        ):
-            report.failed.append(f"{label}: MLflow has another model of that name: rename one of them")
+        uid, there = str(model.creation_timestamp), self._models.get(name)
+        is_original = there is not None and uid == str(there.creation_timestamp)
+        if there and self._versions.get(name) and not is_original and uid != there.tags.get(UID_TAG):
+            target.report.failed.append(f"{label}: MLflow has another model of that name: rename one of them")
             return
-        copy = there or self._client.create_registered_model(model.name, {UID_TAG: uid})
-        report.count("models", is_new=there is None)
-        tags = fit_pairs("tag", to_dict(model.tags), TAG_CHARACTERS_MAX, self._target.note_for(label))
-        for key, value in (tags | {UID_TAG: uid}).items() - copy.tags.items():
-            self._client.set_registered_model_tag(model.name, key, value)
-        if model.description and model.description != copy.description:
-            self._client.update_registered_model(model.name, model.description)
-        numbers = self._copy_versions(model.name)
-        for each in model.aliases:
-            if each.version in numbers and str(copy.aliases.get(each.alias)) != numbers[each.version]:
-                with self._target.skipping(f"{label}: the alias {each.alias!r}"):
-                    self._client.set_registered_model_alias(model.name, each.alias, numbers[each.version])
-        for alias in sorted(copy.aliases.keys() - {each.alias for each in model.aliases}):
-            self._target.note_for(label)(f"the alias {alias!r} exists only in MLflow, and stays there")
+        context, versions = self._source.context_of(model), self._source.versions(model.name)
+        if there is None and self._is_removed(model, context, versions):
+            target.note_removed(label)
+            return
+        marks = {UID_TAG: uid}
+        if name != model.name:
+            marks[NAME_TAG] = model.name
+            target.note_for(label)(f"MLflow does not allow its name, which is {name!r} there")
+        copy = there or target.write_once(
+            lambda: client.create_registered_model(name, marks), lambda: get_or_none(client.get_registered_model, name)
+        )
+        target.report.count("models", is_new=there is None)
+        imported = self._read_imported(model, context) if is_original else None
+        for key, value in target.changed_tags(
+            label, imported, to_dict(model.tags) | marks, copy.tags, TAG_CHARACTERS_MAX
+        ):
+            with target.skipping(f"{label}: the tag {key!r}"):
+                client.set_registered_model_tag(name, key, value)
+        if self._should_describe(label, imported, model.description, copy):
+            with target.skipping(f"{label}: its description"):
+                client.update_registered_model(name, model.description)
+        numbers = self._copy_versions(name, versions, is_original=is_original)
+        self._copy_aliases(model, copy, numbers, imported)
 
-    def _copy_versions(self, name: str) -> dict[str, str]:
+    def _read_imported(self, model: RegisteredModel, context: int) -> ImportedFields:
+        return self._source.imports(ImportReader.of_model, context, model.name, [each.alias for each in model.aliases])
+
+    def _came_from_server(self, table: str, identity: int) -> bool:
+        return self._source.imports(ImportReader.database_of, table, identity) in self._target.databases
+
+    def _is_removed(self, model: RegisteredModel, context: int, versions: Sequence[SourceVersion]) -> bool:
+        """Return True if the server has deleted or renamed the original of a model that has nothing new in Synod."""
+        if not self._came_from_server("registered_models", context):
+            return False
+        fields = {"name", *(f"aliases.{each.alias}" for each in model.aliases)}
+        is_unwritten = fields <= self._read_imported(model, context).unwritten
+        return is_unwritten and all(self._came_from_server("model_versions", each.artifact.id) for each in versions)
+
+    def _should_describe(self, label: str, imported: ImportedFields | None, text: str | None, copy: Any) -> bool:
+        field = f"tags.{DESCRIPTION_TAG}"
+        return bool(text) and self._target.should_write(label, imported, field, text, copy.description or None)
+
+    def _copy_aliases(
+        self, model: RegisteredModel, copy: Any, numbers: Mapping[str, str], imported: ImportedFields | None
+    ) -> None:
+        label, target = f"the model {model.name!r}", self._target
+        note, theirs = target.note_for(label), {alias: str(number) for alias, number in copy.aliases.items()}
+        spellings = {target.collate(alias): alias for alias in theirs}
+        for each in model.aliases:
+            alias, number = each.alias, numbers.get(each.version)
+            if number is None:
+                note(f"the alias {alias!r}, whose version is not copied")
+            elif (other := spellings.setdefault(target.collate(alias), alias)) != alias:
+                note(f"the alias {alias!r}, which MLflow's database takes for {other!r}")
+            elif target.should_write(label, imported, f"aliases.{alias}", number, theirs.get(alias)):
+                with target.skipping(f"{label}: the alias {alias!r}"):
+                    self._set_alias(copy.name, alias, number, theirs.get(alias))
+        for alias in sorted(theirs.keys() - {each.alias for each in model.aliases}):
+            note(f"the alias {alias!r} exists only in MLflow, and stays there")
+
+    def _set_alias(self, name: str, alias: str, number: str, before: str | None) -> None:
+        self._target.write_once(
+            lambda: self._client.set_registered_model_alias(name, alias, number),
+            lambda: str(self._client.get_registered_model(name).aliases.get(alias)) == number,
+        )
+        if name in self._models:
+            origin = f"from version {before}" if before else "from no version"
+            self._target.report.moved.append(f"{name}@{alias} {origin} to version {number}")
+
+    def _copy_versions(self, name: str, versions: Sequence[SourceVersion], *, is_original: bool) -> dict[str, str]:
         """Return the number of each version's copy."""
         existing, numbers = self._versions.setdefault(name, []), {}
         copies = {each.tags.get(UID_TAG): each for each in existing}
-        originals = {(str(each.version), each.creation_timestamp): each for each in existing}
-        for version in self._source.versions(name):
+        for version in versions:
             artifact = version.artifact
+            original = _find_original(artifact, existing) if is_original else None
+            there = original or copies.get(uid_of(artifact))
+            if there is None and is_original and self._came_from_server("model_versions", artifact.id):
+                self._target.note_removed(artifact.label)
+                continue
             with self._target.skipping(artifact.label, is_failure=True):
-                original = originals.get((artifact.version, artifact.create_time_ms))
                 source = {} if original else self._locate_files(version)
-                there = original or copies.get(uid_of(artifact))
-                copy = there or self._create(version, source, existing)
+                copy = there or self._create(name, version, source)
                 self._target.report.count("versions", is_new=there is None)
                 numbers[artifact.version] = str(copy.version)
-                self._update(version, copy)
+                self._update(
+                    version, copy, self._source.imports(ImportReader.of_version, artifact) if original else None
+                )
         for each in existing:
             if each.tags.get(UID_TAG) == PLACEHOLDER:
-                self._client.delete_model_version(name, each.version)
+                self._delete(name, each.version)
         return numbers
+
+    def _delete(self, name: str, number: str) -> None:
+        self._target.write_once(
+            lambda: self._client.delete_model_version(name, number),
+            lambda: get_or_none(self._client.get_model_version, name, number) is None,
+        )
 
     def _locate_files(self, version: SourceVersion) -> dict[str, Any]:
         """Copy a version's files, and return the arguments that register them. A mere reference stays one."""
         artifact, source = version.artifact, version.entity.source
+        if details := details_of(artifact, VersionDetails):  # the source of a copy is only the name of its original
+            source = details.storage_location or source
+        if version.entity.run_id and version.entity.run_id not in self._runs:
+            self._target.note_for(artifact.label)("the link to its run, which is not copied")
         is_remote = "://" in source and not source.startswith("file:")
         if is_remote and not artifact.digest and parse_path(artifact.uri) is None:
             self._target.note_for(artifact.label)("its files are outside the store, so its copy refers to them too")
@@ -98,17 +178,26 @@ class RegistryCopier:
         holder = self._logged.holder_of(version)
         return {"source": f"models:/{holder.model_id}", "model_id": holder.model_id, "run_id": holder.source_run_id}
 
-    def _create(self, version: SourceVersion, source: dict[str, Any], existing: list[Any]) -> Any:
-        entity = version.entity
-        highest = max((int(each.version) for each in existing), default=0)
-        while highest + 1 < int(entity.version):
-            existing.append(self._client.create_model_version(entity.name, **source, tags={UID_TAG: PLACEHOLDER}))
-            highest = int(existing[-1].version)
-        tags = {UID_TAG: uid_of(version.artifact)}
-        existing.append(self._client.create_model_version(entity.name, **source, tags=tags, run_link=entity.run_link))
-        return existing[-1]
+    def _create(self, name: str, version: SourceVersion, source: dict[str, Any]) -> Any:
+        while self._highest(name) + 1 < int(version.entity.version):
+            self._add_version(name, PLACEHOLDER, source)
+        return self._add_version(name, uid_of(version.artifact), source | {"run_link": version.entity.run_link})
 
-    def _update(self, version: SourceVersion, copy: Any) -> None:
+    def _highest(self, name: str) -> int:
+        return max((int(each.version) for each in self._versions[name]), default=0)
+
+    def _add_version(self, name: str, uid: str, fields: dict[str, Any]) -> Any:
+        def look() -> Any:
+            found = all_pages(self._client.search_model_versions, f"version_number > {self._highest(name)}")
+            return next((each for each in found if (each.name, each.tags.get(UID_TAG)) == (name, uid)), None)
+
+        added = self._target.write_once(
+            lambda: self._client.create_model_version(name, **fields, tags={UID_TAG: uid}), look
+        )
+        self._versions[name].append(added)
+        return added
+
+    def _update(self, version: SourceVersion, copy: Any, imported: ImportedFields | None = None) -> None:
         artifact, entity, note = version.artifact, version.entity, self._target.note_for(version.artifact.label)
         if str(copy.version) != entity.version:
             note(f"its number is taken in MLflow, where it is version {copy.version}")
@@ -123,9 +212,23 @@ class RegistryCopier:
         if artifact.step is not None:
             tags[f"{RESERVED}step"] = str(artifact.step)
         tags |= property_tags(artifact.custom) | to_dict(entity.tags)
-        for key, value in fit_pairs("tag", tags, TAG_CHARACTERS_MAX, note).items() - copy.tags.items():
-            self._client.set_model_version_tag(entity.name, copy.version, key, value)
-        if entity.description and entity.description != copy.description:
-            self._client.update_model_version(entity.name, copy.version, entity.description)
-        if entity.current_stage != copy.current_stage:
-            self._client.transition_model_version_stage(entity.name, copy.version, entity.current_stage)
+        label, target, client, stage = artifact.label, self._target, self._client, entity.current_stage
+        for key, value in target.changed_tags(label, imported, tags, copy.tags, TAG_CHARACTERS_MAX):
+            with target.skipping(f"{label}: the tag {key!r}"):
+                client.set_model_version_tag(copy.name, copy.version, key, value)
+        if self._should_describe(label, imported, entity.description, copy):
+            with target.skipping(f"{label}: its description"):
+                client.update_model_version(copy.name, copy.version, entity.description)
+        if target.should_write(label, imported, "stage", stage, copy.current_stage):
+            target.write_once(
+                lambda: client.transition_model_version_stage(copy.name, copy.version, stage),
+                lambda: client.get_model_version(copy.name, copy.version).current_stage == stage,
+            )
+            if copy.name in self._models:
+                target.report.moved.append(f"{copy.name}/{copy.version} from the stage {copy.current_stage} to {stage}")
+
+
+def _find_original(version: Artifact, existing: Sequence[Any]) -> Any:
+    """Return the server's version from which one was imported. The import has renumbered it if its number was taken."""
+    found = [each for each in existing if each.creation_timestamp == version.create_time_ms]
+    return min(found, key=lambda each: str(each.version) != version.version, default=None)

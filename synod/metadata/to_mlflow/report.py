@@ -15,6 +15,10 @@ class ExportReport(msgspec.Struct):
     """What MLflow cannot hold, or holds in another form."""
     failed: list[str] = []
     """What a later export can copy once the cause is removed."""
+    left_alone: list[str] = []
+    """What has been changed in MLflow, and stays as it is there."""
+    moved: list[str] = []
+    """The aliases and stages that were changed in models which the server had already."""
 
     def count(self, kind: str, *, is_new: bool) -> None:
         """Count one copy."""
@@ -24,4 +28,4 @@ class ExportReport(msgspec.Struct):
     @property
     def problems(self) -> int:
         """The number of lines so far."""
-        return len(self.left_out) + len(self.failed)
+        return len(self.left_out) + len(self.failed) + len(self.left_alone)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -12,10 +13,13 @@ from mlflow.exceptions import MlflowException
 
 from synod.metadata.batching import batched
 from synod.metadata.identifiers import PARENT_TAG
+from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging
 from synod.metadata.mlflow.entities import ACTIVE, Run
 from synod.metadata.mlflow.validation import TAG_CHARACTERS_MAX
-from synod.metadata.model import RESERVED, Execution
+from synod.metadata.model import RESERVED, Execution, Point
 from synod.metadata.to_mlflow.experiments import ExperimentCopier
+from synod.metadata.to_mlflow.files import Destination, FileCopier
+from synod.metadata.to_mlflow.imports import ImportedFields, ImportReader
 from synod.metadata.to_mlflow.limits import (
     PARAM_CHARACTERS_MAX,
     fingerprint,
@@ -25,20 +29,23 @@ from synod.metadata.to_mlflow.limits import (
     point_key,
     property_tags,
 )
-from synod.metadata.to_mlflow.source import SourceStore, fingerprint_files, uid_of
+from synod.metadata.to_mlflow.source import SourceStore, uid_of
 from synod.metadata.to_mlflow.target import (
     DATA_TAG,
     FILES_TAG,
+    IS_COPY,
     POINTS_PER_BATCH,
     UID_TAG,
     TargetServer,
-    all_pages,
+    find_copy,
     is_refusal,
     to_dict,
 )
 
 DIGEST_TAG: Final = RESERVED + "digest"
 """On an input: its digest, if that is longer than MLflow allows."""
+
+NAME_CHARACTERS_MAX: Final = 250
 
 PAIRS_PER_BATCH: Final = 20
 """So many of the longest values fit in a request."""
@@ -52,29 +59,33 @@ class RunCopy(NamedTuple):
     is_active: bool
     data: str | None
     files: str | None
+    artifact_uri: str
 
 
 def _to_copy(run: Any) -> RunCopy:
     info, tags = run.info, run.data.tags
+    is_active = info.lifecycle_stage == ACTIVE
     return RunCopy(
-        info.run_id, info.experiment_id, info.lifecycle_stage == ACTIVE, tags.get(DATA_TAG), tags.get(FILES_TAG)
+        info.run_id, info.experiment_id, is_active, tags.get(DATA_TAG), tags.get(FILES_TAG), info.artifact_uri
     )
 
 
 class RunCopier:
     """All runs are created before any is filled, because runs and logged models refer to each other's new ids."""
 
-    def __init__(self, source: SourceStore, target: TargetServer, experiments: ExperimentCopier) -> None:
+    def __init__(
+        self, source: SourceStore, target: TargetServer, experiments: ExperimentCopier, runs: Sequence[Execution]
+    ) -> None:
         self._source, self._target, self._client = source, target, target.client
         self._experiments = experiments
         self.copies: dict[str, RunCopy] = {}
         """By the id that the run has in Synod's MLflow API."""
-        self._existing: dict[str, RunCopy] = {}
-        for experiment in experiments.existing:
-            for run in all_pages(self._client.search_runs, [experiment], run_view_type=entities.ViewType.ALL):
-                # A run that was imported from this server has kept its id, and its original is its copy.
-                for key in filter(None, (run.data.tags.get(UID_TAG), run.info.run_id)):
-                    self._existing[key] = _to_copy(run)
+        search = partial(self._client.search_runs, run_view_type=entities.ViewType.ALL)
+        self._existing = {each.data.tags[UID_TAG]: _to_copy(each) for each in target.search_all(search, IS_COPY)}
+        # A run that was imported from this server has kept its id, and its original is its copy.
+        others = [run.mlflow_id for run in runs if uid_of(run) not in self._existing]
+        for original in target.search_ids(search, "attributes.run_id", others):
+            self._existing[original.info.run_id] = _to_copy(original)
 
     def create(self, run: Execution) -> None:
         """Create an empty run unless the server has it."""
@@ -83,10 +94,10 @@ class RunCopier:
         copy = self._existing.get(uid_of(run)) or self._existing.get(run.mlflow_id)
         is_new, note = copy is None, self._target.note_for(run.label)
         if copy is None:
-            tags = {UID_TAG: uid_of(run), RESERVED + "run_id": run.mlflow_id}
-            if user := run.properties.get("user"):
-                tags["mlflow.user"] = str(user)
-            copy = _to_copy(self._client.create_run(experiment, run.create_time_ms, tags, run.name))
+            if self._source.imports(ImportReader.database_of, "runs", run.mlflow_id) in self._target.databases:
+                self._target.note_removed(run.label)
+                return
+            copy = self._create(run, experiment, run.name)
         if not copy.is_active:
             note("its copy is deleted in MLflow, and stays so")
             return
@@ -95,34 +106,66 @@ class RunCopier:
         self._target.report.count("runs", is_new=is_new)
         self.copies[run.mlflow_id] = copy
 
-    def fill(self, run: Execution, model_ids: Mapping[str, str]) -> None:
-        """Bring a run's copy up to date, given the new ids of the logged models."""
+    def _create(self, run: Execution, experiment: str, name: str | None) -> RunCopy:
+        tags = {UID_TAG: uid_of(run), RESERVED + "run_id": run.mlflow_id}
+        if user := run.properties.get("user"):
+            tags["mlflow.user"] = str(user)
+        try:
+            created = self._target.write_once(
+                lambda: self._client.create_run(experiment, run.create_time_ms, tags, name),
+                lambda: find_copy(self._client.search_runs, experiment, uid_of(run)),
+            )
+        except MlflowException as error:
+            shorter = (name or "").encode("ascii", "replace").decode()[:NAME_CHARACTERS_MAX]
+            if name and len(name) > NAME_CHARACTERS_MAX:
+                shorter = name[:NAME_CHARACTERS_MAX]
+            if not is_refusal(error) or not name or shorter == name:
+                raise
+            # Some databases limit its length or its characters. `fill` tries the real name again, and reports it.
+            return self._create(run, experiment, shorter)
+        return _to_copy(created)
+
+    def fill(self, run: Execution, model_ids: Mapping[str, str], new_id: Callable[[str, str], str]) -> None:
+        """Bring a run's copy up to date, given the new ids of the logged models and `LoggedModelCopier.new_id`."""
         if (copy := self.copies.get(run.mlflow_id)) is None:
             return
-        if self._source.count_attempts(run) > 1:
-            self._target.note_for(run.label)("its attempts, and the points that a resume has hidden")
-        report, entity = self._target.report, self._source.run(run)
+        source, target, note = self._source, self._target, self._target.note_for(run.label)
+        if source.count_attempts(run) > 1:
+            note(TREATMENTS["export"][Belonging.ATTEMPTS])
+        imported = source.imports(ImportReader.of_run, run) if copy.id == run.mlflow_id else None
+        entity, shared = source.run(run), source.shared_curves(run)
         tags = self._tags_of(run, entity)
-        if (data := fingerprint(entity, tags, self._source.point_bytes(run))) != copy.data:
-            problems, there = report.problems, self._client.get_run(copy.id)
-            self._copy_pairs(run, to_dict(entity.data.params), tags, there)
-            names = [each.key for each in entity.data.metrics]
-            for name, key in fit_keys("metric", names, self._target.note_for(run.label)).items():
-                with self._target.skipping(f"{run.label}: the metric {name!r}"):
-                    self._copy_curve(run, name, key, there)
+        # Only a fork has another fingerprint than in release 0.9.0, which left out its beginning.
+        data = fingerprint(entity, tags, source.point_bytes(run), *shared.items())
+        if data != copy.data or imported is not None:
+            problems, there = target.report.problems, self._client.get_run(copy.id)
+            self._copy_pairs(run, to_dict(entity.data.params), tags, there, imported)
+            names = {*shared, *(each.key for each in entity.data.metrics)} if data != copy.data else set()
+            for name, key in fit_keys("metric", names, note, target.collate, there.data.metrics).items():
+                with target.skipping(f"{run.label}: the metric {name!r}"):
+                    self._copy_curve(run, name, key, there, shared.get(name, []))
             self._copy_inputs(run, entity, there)
             self._link_models(run, entity, there, model_ids)
-            if entity.info.status in {"RUNNING", "SCHEDULED"}:
-                self._client.update_run(copy.id, entity.info.status)
-            else:
-                self._client.set_terminated(copy.id, entity.info.status, entity.info.end_time or run.update_time_ms)
-            if report.problems == problems:  # otherwise the next export has to list them again
+            self._copy_status(run, entity, there, imported)
+            if target.report.problems == problems and data != copy.data:  # or the next export has to list them again
                 self._client.set_tag(copy.id, DATA_TAG, data, synchronous=True)
-        files = self._source.files_of(run)
-        if files is not None and fingerprint_files(files) != copy.files:
-            with self._source.downloaded(files) as directory:
-                self._client.log_artifacts(copy.id, directory)
-            self._client.set_tag(copy.id, FILES_TAG, fingerprint_files(files), synchronous=True)
+        if (files := source.files_of(run)) is not None:
+            upload = partial(self._client.log_artifacts, copy.id)
+            copier = FileCopier(source, target, Destination(run.label, copy.artifact_uri, copy.files, upload, imported))
+            if mark := copier.copy(files, partial(new_id, run.label)):
+                self._client.set_tag(copy.id, FILES_TAG, mark, synchronous=True)
+
+    def _copy_status(self, run: Execution, entity: Run, there: Any, imported: ImportedFields | None) -> None:
+        status, end_time = entity.info.status, entity.info.end_time
+        ours, theirs = status, there.info.status
+        if ours == theirs and end_time:
+            ours, theirs = f"{ours} at {end_time}", f"{theirs} at {there.info.end_time}"
+        if not self._target.should_write(run.label, imported, "status", ours, theirs):
+            return
+        if end_time:
+            self._client.set_terminated(there.info.run_id, status, end_time)
+        else:
+            self._client.update_run(there.info.run_id, status)
 
     def _tags_of(self, run: Execution, entity: Run) -> dict[str, str]:
         tags = property_tags(run.custom | run.properties) | to_dict(entity.data.tags)
@@ -135,34 +178,32 @@ class RunCopier:
                 self._target.note_for(run.label)("the link to its parent, which is not copied")
         return tags
 
-    def _copy_pairs(self, run: Execution, params: dict[str, str], tags: dict[str, str], there: Any) -> None:
-        note = self._target.note_for(run.label)
-        for field, entity, pairs in (
-            ("params", entities.Param, fit_pairs("parameter", params, PARAM_CHARACTERS_MAX, note)),
-            ("tags", entities.RunTag, fit_pairs("tag", tags, TAG_CHARACTERS_MAX, note)),
-        ):
-            changed = [
-                entity(key, value) for key, value in pairs.items() if getattr(there.data, field).get(key) != value
-            ]
-            for batch in batched(changed, PAIRS_PER_BATCH):
-                self._log_pairs(run, there.info.run_id, field, batch)
+    def _copy_pairs(
+        self, run: Execution, params: dict[str, str], tags: dict[str, str], there: Any, imported: ImportedFields | None
+    ) -> None:
+        target, sent = self._target, there.data.params
+        params = fit_pairs(
+            "parameter", params, PARAM_CHARACTERS_MAX, target.note_for(run.label), target.collate, present=sent
+        )
+        new_params = [entities.Param(key, value) for key, value in params.items() if sent.get(key) != value]
+        new_tags = target.changed_tags(run.label, imported, tags, there.data.tags, TAG_CHARACTERS_MAX)
+        self._log_pairs(run, there.info.run_id, "params", new_params)
+        self._log_pairs(run, there.info.run_id, "tags", [entities.RunTag(*each) for each in new_tags])
 
-    def _log_pairs(self, run: Execution, copy: str, field: str, batch: Sequence[Any]) -> None:
-        try:
-            self._client.log_batch(copy, **{field: batch}, synchronous=True)
-        except MlflowException as error:
-            if not is_refusal(error):
-                raise
-            for each in batch:  # one changed parameter makes the server refuse them all
-                with self._target.skipping(f"{run.label}: {field}.{each.key}"):
-                    self._client.log_batch(copy, **{field: [each]}, synchronous=True)
+    def _log_pairs(self, run: Execution, copy: str, field: str, pairs: Sequence[Any]) -> None:
+        for batch in batched(pairs, PAIRS_PER_BATCH):
+            self._target.write_batch(
+                batch,
+                lambda some: self._client.log_batch(copy, **{field: some}, synchronous=True),
+                lambda each: f"{run.label}: {field}.{each.key}",
+            )
 
-    def _copy_curve(self, run: Execution, name: str, key: str, there: Any) -> None:
-        """Send the points that the server lacks."""
+    def _copy_curve(self, run: Execution, name: str, key: str, there: Any, shared: Sequence[Point]) -> None:
+        """Send the points that the server lacks. MLflow has no forks, so a fork gets its ``shared`` beginning too."""
         copy, note = there.info.run_id, self._target.note_for(run.label)
         history = self._client.get_metric_history(copy, key) if key in there.data.metrics else []
         sent = {point_key(each.step, each.timestamp, each.value) for each in history}
-        logged = list(self._source.metadata.metric(run, name, at=self._source.revision))
+        logged = [*shared, *self._source.metadata.metric(run, name, at=self._source.revision)]
         points = {point_key(each.step, each.time_ms, each.value): each for each in logged}
         for batch in batched((point for known, point in points.items() if known not in sent), POINTS_PER_BATCH):
             metrics = [entities.Metric(key, each.value, each.time_ms, each.step) for each in batch]
@@ -175,29 +216,46 @@ class RunCopier:
             note(f"MLflow cannot remove points, so {name!r} has {surplus} there that the run does not have")
 
     def _copy_inputs(self, run: Execution, entity: Run, there: Any) -> None:
-        sent = {(each.dataset.name, each.dataset.digest) for each in there.inputs.dataset_inputs}
         for used in entity.inputs.dataset_inputs:
             dataset, tags = used.dataset, to_dict(used.tags)
             digest = fit_digest(dataset.digest) or fingerprint(dataset.source)  # MLflow requires one
-            if (dataset.name, digest) in sent:
-                continue
             if dataset.digest not in {"", digest}:
                 tags[DIGEST_TAG] = dataset.digest
             fitted = entities.Dataset(**msgspec.structs.asdict(dataset) | {"digest": digest})
             labels = [entities.InputTag(*each) for each in tags.items()]
             with self._target.skipping(f"{run.label}: the input {dataset.name!r}"):
-                self._client.log_inputs(there.info.run_id, [entities.DatasetInput(fitted, labels)])
+                inputs = [entities.DatasetInput(fitted, labels)]
+                self._link(there, ("dataset", dataset.name, digest), self._client.log_inputs, datasets=inputs)
 
     def _link_models(self, run: Execution, entity: Run, there: Any, model_ids: Mapping[str, str]) -> None:
         used = [each.model_id for each in entity.inputs.model_inputs]
         steps = {each.model_id: each.step for each in entity.outputs.model_outputs} if entity.outputs else {}
-        inputs = {each.model_id for each in there.inputs.model_inputs}
-        outputs = {each.model_id for each in there.outputs.model_outputs}
         for model in dict.fromkeys([*used, *steps]):
             if (copy := model_ids.get(model)) is None:
                 self._target.note_for(run.label)(f"the link to the logged model {model}, which is not copied")
                 continue
-            if model in used and copy not in inputs:
-                self._client.log_inputs(there.info.run_id, models=[entities.LoggedModelInput(copy)])
-            if model in steps and copy not in outputs:
-                self._client.log_outputs(there.info.run_id, [entities.LoggedModelOutput(copy, steps[model])])
+            with self._target.skipping(f"{run.label}: the link to the logged model {model}"):
+                if model in used:
+                    self._link(
+                        there, ("input", copy), self._client.log_inputs, models=[entities.LoggedModelInput(copy)]
+                    )
+                if model in steps:
+                    output = entities.LoggedModelOutput(copy, steps[model])
+                    self._link(there, ("output", copy), self._client.log_outputs, models=[output])
+
+    def _link(self, there: Any, link: tuple[str, ...], log: Callable[..., object], **arguments: object) -> None:
+        """Log one of `_links_of` unless the run has it."""
+        run_id = there.info.run_id
+        if link not in _links_of(there):
+            self._target.write_once(
+                lambda: log(run_id, **arguments), lambda: link in _links_of(self._client.get_run(run_id))
+            )
+
+
+def _links_of(run: Any) -> set[tuple[str, ...]]:
+    """Return the inputs and outputs of a run on the server."""
+    return {
+        *(("dataset", each.dataset.name, each.dataset.digest) for each in run.inputs.dataset_inputs),
+        *(("input", each.model_id) for each in run.inputs.model_inputs),
+        *(("output", each.model_id) for each in run.outputs.model_outputs),
+    }

@@ -11,8 +11,11 @@ from typing import NamedTuple, TypeAlias, TypeVar
 
 from replica.client import AsyncStore
 from synod.metadata.assets.models import is_registered
+from synod.metadata.assets.stored_files import list_stored_files
 from synod.metadata.attempts.records import read_attempts
+from synod.metadata.attempts.selections import read_shared
 from synod.metadata.errors import NotFound
+from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging, BelongingsReader, logged_model_uris
 from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.entities import Run
@@ -23,20 +26,23 @@ from synod.metadata.model import (
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
     MODEL_TYPE,
+    PURGED,
     REGISTERED_MODEL_TYPE,
     AnyObject,
     Artifact,
     Context,
     Execution,
+    Point,
     is_deleted,
 )
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.id_scan import distinct_ids
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.sync import Metadata
+from synod.metadata.to_mlflow.imports import ImportReader
 from synod.metadata.to_mlflow.limits import fingerprint
 from synod.metadata.tracking.artifacts.files import fetch_files
-from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector, list_selection
 
 R = TypeVar("R")
 
@@ -76,6 +82,8 @@ class SourceStore:
 
     def __init__(self, metadata: Metadata, at: int | None, artifacts: str | None) -> None:
         self.metadata = metadata
+        self._holders: dict[str, int] = {}
+        """The logged models of the inventory, by URI."""
 
         async def open_store(store: AsyncStore) -> None:
             inner = metadata._inner(store)
@@ -83,12 +91,20 @@ class SourceStore:
             root, self._options = await inner.backend.db.artifact_root.locate(artifacts, None)
             self._mlflow = MlflowStore(inner, root)
             self.revision = await (inner.at(at) if at else self._mlflow.reader.revision())
+            self._belongings, self._imports = (
+                BelongingsReader(inner.backend),
+                ImportReader(inner.backend, self.revision),
+            )
             self._trees = TreeSelector(inner, self.revision, root, self._options)
 
         metadata.store.call(open_store)
 
     def _call(self, read: Callable[[], Awaitable[R]]) -> R:
         return self.metadata.store.call(lambda _: read())
+
+    def imports(self, read: Callable[..., Awaitable[R]], *arguments: object) -> R:
+        """Call a method of `ImportReader`."""
+        return self._call(lambda: read(self._imports, *arguments))
 
     def inventory(self) -> Inventory:
         """List the objects, except those that are copied with a run or a model."""
@@ -112,7 +128,10 @@ class SourceStore:
                     else:
                         found.others[f"{obj.type}, for which MLflow has no equivalent"] += 1
         async for _ in distinct_ids(db, db.keys.traces):
-            found.others["the traces of an experiment"] += 1
+            found.others[TREATMENTS["export"][Belonging.TRACES]] += 1
+        found.logged_models.sort(key=lambda each: each.create_time_ms)  # runs:/RUN/NAME means the newest of that name
+        for model in found.logged_models:
+            self._holders[model.uri.rstrip("/")] = model.id
         return found
 
     async def _is_trashed_model(self, obj: AnyObject) -> bool:
@@ -121,7 +140,9 @@ class SourceStore:
             return False
         if not await self._mlflow.logged_models.is_in_trash(obj, self.revision):
             return False
-        return not await self._backend.reader.neighbours(obj, EdgeCode.DEPENDENTS, self.revision, Artifact)
+        dependants = await self._backend.reader.neighbours(obj, EdgeCode.DEPENDENTS, self.revision, Artifact)
+        is_used = any(each.state != PURGED for each in dependants)
+        return not (is_used or await self._belongings.versions_of(obj, self.revision))
 
     def experiments_of(self, obj: AnyObject) -> list[Context]:
         """Return an object's experiments, oldest first."""
@@ -134,6 +155,10 @@ class SourceStore:
     def count_attempts(self, run: Execution) -> int:
         """Return the number of a run's recorded attempts."""
         return len(self._call(lambda: read_attempts(self._backend, run.id, self.revision)))
+
+    def shared_curves(self, run: Execution) -> dict[str, list[Point]]:
+        """Return the beginning that a fork shares with its source, or has kept of it."""
+        return self._call(lambda: read_shared(self._backend, run.id, None, self.revision))
 
     def point_bytes(self, run: Execution) -> int:
         """Return the stored size of a run's points, which a new point changes even if it is not the last one."""
@@ -153,9 +178,15 @@ class SourceStore:
 
         return self._call(read)
 
+    def context_of(self, model: RegisteredModel) -> int:
+        """Return the id of the context of a registered model, or 0 if it has none."""
+        asset = self.metadata.asset(model.name, at=self.revision)
+        (head,) = self._call(lambda: self._backend.models.heads([asset], self.revision))
+        return head.context.id if head.context else 0
+
     def versions(self, name: str) -> list[SourceVersion]:
         """Return a model's versions, oldest first. A protected one has the files that were pinned."""
-        backend, revision = self._backend, self.revision
+        revision = self.revision
         versions = self.metadata.model_versions(name, order_by="version", at=revision)
 
         async def read() -> list[SourceVersion]:
@@ -164,9 +195,8 @@ class SourceStore:
             )
             found = []
             for version, entity in zip(versions, entities, strict=True):
-                sources = await backend.reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact)
-                same = (each.id for each in sources if each.uri.rstrip("/") == version.uri.rstrip("/"))
-                found.append(SourceVersion(version, entity, next(same, None)))
+                uris = logged_model_uris(version.uri, version.custom)  # the first is that of exactly its files
+                found.append(SourceVersion(version, entity, self._holders.get(uris[0]) if uris else None))
             return found
 
         return self._call(read)
@@ -178,6 +208,12 @@ class SourceStore:
         with suppress(NotFound):
             return self._call(lambda: self._trees.of_run(obj, "."))
         return None
+
+    def file_names(self, files: Files) -> list[str]:
+        """Return the paths of files without downloading them. Raises `ContentError`."""
+        if isinstance(files, Artifact):
+            return [each.name for each in list_stored_files(files, self._options)]
+        return list(list_selection(files, self._options)[0])
 
     @contextmanager
     def downloaded(self, files: Files) -> Iterator[str]:

@@ -18,7 +18,16 @@ from synod.metadata.mlflow.errors import invalid, not_found
 from synod.metadata.mlflow.models import mapping
 from synod.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
 from synod.metadata.mlflow.models.mapping import VersionDetails
-from synod.metadata.model import ARCHIVED, DESCRIPTION_TAG, MODEL_TYPE, PUBLISHED, Artifact, Asset, Execution
+from synod.metadata.model import (
+    ARCHIVED,
+    DESCRIPTION_TAG,
+    MODEL_TYPE,
+    PUBLISHED,
+    Artifact,
+    Asset,
+    Execution,
+    is_deleted,
+)
 from synod.metadata.storage.file_paths import PINNED, is_pinned, parse_path
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.pin_records import PointerName
@@ -90,17 +99,20 @@ class RegistryReader:
             run = await self._db.get_key(self._keys.external(uri.split("/")[1]), revision)
             if run is None or not await self.is_output(version, int(run.value), revision):
                 return self.locations.to_mlflow(version.uri)
-            if path.name.startswith("m-") and not await self._is_beside_run(path.name, int(run.value), revision):
+            is_logged_model = path.kind == "mlflow" and not path.is_in_run_directory
+            if is_logged_model and not await self._is_beside_run(path.name, int(run.value), revision):
                 return self.locations.to_mlflow(version.uri)
         return uri
 
     async def _is_beside_run(self, model_id: str, run: int, revision: int) -> bool:
-        """Return True if a logged model is in a run's experiment, the only one in which the client looks for it."""
-        model = await self._db.get_key(self._keys.external(MODEL_PREFIX + model_id), revision)
-        if model is None:
-            return False
-        experiments = await read_experiments_of_all(self._backend, [run, int(model.value)], revision)
-        return any(each in experiments[int(model.value)] for each in experiments[run][:1])
+        """Return True if a search of a run's experiment finds a logged model, which is how the client looks for it."""
+        reader = self._backend.reader
+        ids = await reader.ids_at([self._keys.external(MODEL_PREFIX + model_id)], revision)
+        for model in filter(None, await reader.read_stored(ids, revision)):
+            experiments = await read_experiments_of_all(self._backend, [run, model.id], revision)
+            shared = [each for each in experiments[run][:1] if each in experiments[model.id]]
+            return bool(shared) and not is_deleted(shared[0]) and not is_deleted(model)
+        return False
 
     async def output_at(self, run: Execution, uri: str, revision: int) -> Artifact | None:
         """Return a version of a run whose files MLflow's clients download from a URI."""

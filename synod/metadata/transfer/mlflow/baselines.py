@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from synod.metadata.storage.keys import Keys
 from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint
 
 Fields: TypeAlias = Mapping[str, Any]
@@ -36,6 +37,20 @@ class Baseline(msgspec.Struct, frozen=True, array_like=True):
     fields: dict[bytes, bytes] = {}
     pending: frozenset[bytes] = frozenset()
 
+    def has(self, name: str, value: object) -> bool:
+        """Return True if an import has given a field this value."""
+        return self.fields.get(_hash(name), b"") == _hash(value) or _hash(name) + _hash(value) in self.pending
+
+
+def baseline_key(keys: Keys, table: str, identity: object) -> bytes:
+    """Return the key of the baseline of an entity of one of MLflow's tables."""
+    return keys.origin(NAMESPACE, f"{table}:{fingerprint(str(identity)).decode()}")
+
+
+def hash_experiment(creation_time: int, experiment_id: str) -> bytes:
+    """Return the `Baseline.database` of a source whose oldest experiment this is."""
+    return fingerprint((creation_time, experiment_id))
+
 
 class Baselines:
     """The baselines of the source at an ``address``."""
@@ -43,13 +58,13 @@ class Baselines:
     def __init__(self, job: ImportJob, address: str) -> None:
         self._job = job
         created = [(row["creation_time"], str(row["experiment_id"])) for row in job.source.scan("experiments")]
-        experiments = [fingerprint(each) for each in sorted(each for each in created if each[0])]
+        experiments = [hash_experiment(*each) for each in sorted(each for each in created if each[0])]
         self._experiments = frozenset(experiments)
         self._source = Baseline("", experiments[0] if experiments else b"", fingerprint(address))
 
     async def load(self, table: str, identity: object) -> Merge:
         """Return the merge of an entity of one of MLflow's tables."""
-        key = self._job.keys.origin(NAMESPACE, f"{table}:{fingerprint(str(identity)).decode()}")
+        key = baseline_key(self._job.keys, table, identity)
         value = await self._job.read(key)
         stored = Baseline(str(identity)) if value is None else msgspec.msgpack.decode(value, type=Baseline)
         return Merge(self._job, key, stored, self._source)

@@ -20,6 +20,7 @@ from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.models.mapping import is_reserved_tag
 from synod.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
 from synod.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
+from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.transfer.mlflow.schema import DERIVED_TABLES
 from synod.metadata.transfer.mlflow.source import Row, SourceDatabase
@@ -113,7 +114,7 @@ class ImportJob:
 
     def origin_key(self, *identity: object) -> bytes:
         """Return the key that records the import of an entity."""
-        return self.keys.origin("mlflow entity", repr(identity))
+        return entity_key(self.keys, *identity)
 
     async def read(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
@@ -277,6 +278,11 @@ def _is_point(name: object, step: object, time_ms: object) -> bool:
 def shorten(name: str, size: int = NAME_BYTES_MAX) -> str:
     """Cut a name to a number of bytes, without zero bytes."""
     return name.replace("\0", " ").encode()[:size].decode(errors="ignore")
+
+
+def entity_key(keys: Keys, *identity: object) -> bytes:
+    """Return the key that records the import of an entity."""
+    return keys.origin("mlflow entity", repr(identity))
 
 
 def fingerprint(*content: object) -> bytes:
