@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
-from synod.console.pages.table_query import ALL_BUT_SEED, TableQuery
-from synod.console.tables.columns import Column, cells
+from synod.console.pages.table_query import ALL_BUT_SEED, NEWEST, TableQuery
+from synod.console.tables.columns import Column, cells, quote_metric
 from synod.console.tables.groups import RunGroup, group_runs, rank_groups, splitting_names
 from synod.console.tables.hyperparameters import is_hyperparameter, varying_names
-from synod.console.tables.related import for_display, read_columns
+from synod.console.tables.related import for_display, read_columns, read_summaries
 from synod.metadata import AsyncMetadata, InvalidValue, Page
+from synod.metadata.metrics.ranking import find_direction, rank_metrics
 from synod.metadata.model import RUN_TYPE, AnyObject
 from synod.metadata.objects.params import PREVIEW_PARAMS, read_params
 from synod.metadata.query.plan import RelatedData, field_getter, parse_order, parse_orders
+
+SAMPLED_RUNS: Final = 20
+"""The newest runs, whose metrics decide by which one groups are ranked."""
 
 WIDE_RUNS_MAX: Final = 100
 """Runs with `PREVIEW_PARAMS` parameters or more that are read whole to group them by all."""
@@ -30,6 +35,8 @@ class Grouping(msgspec.Struct, frozen=True):
     """With `ALL_BUT_SEED` replaced by parameters."""
     ignored: Sequence[str] = ()
     """The varying parameters that `ALL_BUT_SEED` leaves out."""
+    ranked_by: str = ""
+    """The metric that has put the best groups first, in a table that the visitor has not sorted."""
 
 
 async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int, limit: int) -> Grouping:
@@ -59,7 +66,26 @@ async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int,
     if order.field.entity == "metrics":
         results = {run.id: field_getter(run, related[run.id])(order.field) for run in found}
         groups = rank_groups(groups, results, descending=order.descending)
+    elif query.order == NEWEST and len(groups) > 1:
+        return await _put_best_first(metadata, query, Grouping(found, groups, names, ignored), revision)
     return Grouping(found, groups, names, ignored)
+
+
+async def _put_best_first(metadata: AsyncMetadata, query: TableQuery, grouping: Grouping, revision: int) -> Grouping:
+    """Rank groups by the most telling metric of the newest runs whose better end is known."""
+    runs = grouping.found.items
+    summaries, types = await asyncio.gather(
+        read_summaries(metadata, [run.id for run in runs[:SAMPLED_RUNS]], revision),
+        metadata.types_at(revision, query.kind),
+    )
+    for metric in rank_metrics(name for own in summaries.values() for name in own):
+        if direction := find_direction(metric, runs[:SAMPLED_RUNS], types):
+            field = parse_order(f"metrics.{quote_metric(metric)}").field
+            related = await read_columns(metadata, query.experiment, runs, revision, [field])
+            results = {run.id: field_getter(run, related[run.id])(field) for run in runs}
+            groups = rank_groups(grouping.groups, results, descending=direction == "max")
+            return msgspec.structs.replace(grouping, groups=groups, ranked_by=metric)
+    return grouping
 
 
 async def _read_whole(

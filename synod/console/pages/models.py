@@ -16,7 +16,7 @@ from synod.console.tables.columns import SYSTEM_METRICS, SYSTEM_TAGS
 from synod.console.tables.related import read_summaries
 from synod.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
 from synod.metadata.assets.models import ModelHead
-from synod.metadata.assets.stages import stage_of
+from synod.metadata.assets.stages import ACTIVE_STAGES, stage_of
 from synod.metadata.index.definitions import Partition
 from synod.metadata.index.view import View
 from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
@@ -124,6 +124,7 @@ async def _render_model(request: Request, name: str) -> Response:
     ranked = rank_metrics(of_runs.union(*(version.metrics for version in artifacts)), sorted_by)
     artifacts = await VersionMetrics(metadata.backend).complete(artifacts, revision, ranked[:METRICS_SHOWN])
     metrics = rank_metrics(of_runs.union(*(version.metrics for version in artifacts)), sorted_by)
+    promoted = page.promoted + [each for each in listed if each.aliases or each.stage in ACTIVE_STAGES]
     rows = []
     for each, version, run in zip(listed, artifacts, runs, strict=True):
         last_values = summaries[run.id] if run and not version.metrics else {}
@@ -141,7 +142,7 @@ async def _render_model(request: Request, name: str) -> Response:
         order=order,
         metrics=metrics[:METRICS_SHOWN],
         doubt=page.doubt,
-        promoted=sorted(page.promoted, key=lambda each: not each.aliases),
+        promoted=sorted(promoted, key=lambda each: (not each.aliases, -each.artifact.created)),
         more_metrics=metrics[METRICS_SHOWN:METRIC_CHOICES_MAX],
         skipped=skipped,
         total=page.total,

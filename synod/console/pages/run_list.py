@@ -13,12 +13,12 @@ from synod.console.pages.curve_data import COMPARED_MAX
 from synod.console.pages.query_params import choice_param
 from synod.console.pages.table_query import NEWEST, TableQuery
 from synod.console.tables.columns import quote_metric
-from synod.console.tables.labels import label_runs, number_namesakes
+from synod.console.tables.labels import label_runs, number_namesakes, split_labels
 from synod.console.tables.related import for_display
 from synod.metadata import AsyncMetadata, Page
 from synod.metadata.attempts.forks import SOURCE_TAG
-from synod.metadata.metrics.ranking import best_direction, rank_metrics
-from synod.metadata.model import LATER_FAILURE_TAG, AnyObject, Best, TypeDef
+from synod.metadata.metrics.ranking import find_direction, rank_metrics
+from synod.metadata.model import LATER_FAILURE_TAG, AnyObject, TypeDef
 from synod.metadata.query.plan import RelatedData
 
 CHOICES_MAX: Final = 50
@@ -33,6 +33,8 @@ class ListedRun(msgspec.Struct, frozen=True):
     colour: int
     value: float | None
     later_failure: str
+    parts: list[tuple[str, bool]]
+    """The label, as `split_labels` gives it."""
 
 
 class RunList(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,13 +73,16 @@ def list_runs(
     metric = metric or request.query_params.get("rank", "")
     names = rank_metrics(name for run in runs for name in related[run.id].metrics)
     metric = metric if metric in names else next(iter(names), "")
-    direction = choice_param(request, "best", ("", "min", "max")) or _find_direction(metric, runs, types)
+    direction = choice_param(request, "best", ("", "min", "max")) or find_direction(metric, runs, types)
     best = direction or "max"
     labels, rows = number_namesakes(label_runs(runs, related)), []
+    parts = split_labels(labels)
     for colour, run in enumerate(runs):
         summary = related[run.id].metrics.get(metric)
         failure = related[run.id].tags.get(LATER_FAILURE_TAG, "")
-        rows.append(ListedRun(run, labels[run.id], colour, None if summary is None else summary.last, failure))
+        rows.append(
+            ListedRun(run, labels[run.id], colour, None if summary is None else summary.last, failure, parts[run.id])
+        )
 
     def key(row: ListedRun) -> tuple[bool, float]:
         if row.value is None or math.isnan(row.value):
@@ -94,15 +99,6 @@ def list_runs(
         names=names,
         curves=curves,
     )
-
-
-def _find_direction(metric: str, runs: Sequence[AnyObject], types: Sequence[TypeDef]) -> Best | None:
-    """Return the direction that the runs' types declare, unless they disagree. Only without one does the name count."""
-    used = {run.type for run in runs}
-    declared = {each.metrics[metric] for each in types if each.name in used and metric in each.metrics}
-    if not declared:
-        return best_direction(metric)
-    return declared.pop() if len(declared) == 1 else None
 
 
 async def read_best_runs(request: Request, experiment: int, types: Sequence[TypeDef], revision: int) -> RunList:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import groupby
 from typing import Any, Final
 
 from replica.text.output import printable
@@ -16,6 +18,9 @@ from synod.metadata.query.plan import RelatedData
 
 PARAMS_MAX: Final = 3
 PART_CHARACTERS_MAX: Final = 24
+
+_WORD: Final = re.compile(r"(?:\de-\d|[^-_/ ,=:])+[-_/ ,=:]*|[-_/ ,=:]+")
+"""A word with the separators after it. A number such as ``1e-4`` is one word."""
 
 
 def label_runs(runs: Sequence[AnyObject], related: Mapping[int, RelatedData]) -> dict[int, str]:
@@ -35,6 +40,22 @@ def number_namesakes(labels: Mapping[int, str]) -> dict[int, str]:
     """Add its number to each run that shares its label, for plots, where nothing else tells them apart."""
     counts = Counter(labels.values())
     return {run: f"{text} #{run % (1 << SERIAL_BITS)}" if counts[text] > 1 else text for run, text in labels.items()}
+
+
+def split_labels(labels: Mapping[int, str]) -> dict[int, list[tuple[str, bool]]]:
+    """Split each label into parts, each with True if all labels have those words at that place, from either end."""
+    words = {run: _WORD.findall(label) for run, label in labels.items()}
+    from_start = {at for at, column in enumerate(zip(*words.values(), strict=False)) if len(set(column)) == 1}
+    backwards = [own[::-1] for own in words.values()]
+    from_end = {at for at, column in enumerate(zip(*backwards, strict=False), 1) if len(set(column)) == 1}
+    parts = {}
+    for run, own in words.items():
+        shared = [at in from_start or len(own) - at in from_end for at in range(len(own))]
+        groups = groupby(zip(own, shared, strict=True), key=lambda pair: pair[1])
+        parts[run] = [
+            ("".join(word for word, _ in group), is_shared and not all(shared)) for is_shared, group in groups
+        ]
+    return parts
 
 
 async def read_labels(metadata: AsyncMetadata, runs: Sequence[AnyObject], revision: int) -> dict[int, str]:

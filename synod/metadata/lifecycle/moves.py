@@ -8,7 +8,6 @@ as deleted, collected or deleted while an intent names it.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -73,14 +72,19 @@ async def finish_moves(backend: Backend, revision: int) -> None:
     """Finish the moves that are unfinished at a revision."""
     db = backend.db
 
-    async def finish(reader: BelongingsReader, item: KeyValue) -> None:
-        with suppress(_IntentOutdated):
+    async def finish(reader: BelongingsReader, item: KeyValue) -> bytes | None:
+        try:
             await _Move(backend, reader, item).finish()
+        except _IntentOutdated:
+            return item.key
+        return None
 
     items = await db.read_prefix(backend.keys.moves, revision)
     while items:
-        await map_concurrently(partial(finish, BelongingsReader(backend)), items, RUNS_IN_FLIGHT)
-        items = list(filter(None, await db.fetch_all([item.key for item in items], db.newest_revision)))
+        results = await map_concurrently(partial(finish, BelongingsReader(backend)), items, RUNS_IN_FLIGHT)
+        if not (outdated := list(filter(None, results))):
+            return
+        items = list(filter(None, await db.fetch_all(outdated, await db.revision())))
 
 
 def with_artifact_uri(run: Execution, former: Sequence[Context]) -> Execution:

@@ -9,7 +9,7 @@ from typing import Final
 
 from replica.text.output import natural_key
 from synod.metadata.metrics.names import is_system_metric
-from synod.metadata.model import Best
+from synod.metadata.model import AnyObject, Best, TypeDef
 
 METRICS_SHOWN: Final = 4
 """Metrics in a table of versions."""
@@ -80,6 +80,15 @@ def best_direction(name: str) -> Best | None:
     if _LESS_IS_BETTER.search(name):
         return "min"
     return "max" if _MORE_IS_BETTER.search(name) else None
+
+
+def find_direction(metric: str, runs: Iterable[AnyObject], types: Iterable[TypeDef]) -> Best | None:
+    """Return the direction that the runs' types declare, unless they disagree. Only without one does the name count."""
+    used = {run.type for run in runs}
+    declared = {each.metrics[metric] for each in types if each.name in used and metric in each.metrics}
+    if not declared:
+        return best_direction(metric)
+    return declared.pop() if len(declared) == 1 else None
 
 
 def rank_metrics(names: Iterable[str], sorted_by: str = "") -> list[str]:
