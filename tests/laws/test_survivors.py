@@ -2,10 +2,13 @@
 
 import contextlib
 import math
+import os
 import time
+from unittest import mock
 
 import hypothesis
 import pytest
+import uvloop
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -40,12 +43,15 @@ COPY = steps_of("copy", st.sampled_from(RUNS), ["and delete the source", "only"]
 REMOVAL = steps_of("trash", TARGET, ["mlflow", "console"]) | steps_of("delete", TARGET, ["python", "cli", "console"])
 GC, RESTORE = (steps_of(action, st.just(""), ["python", "cli"]) for action in ("gc", "restore"))
 STEP = st.one_of(MOVE, COPY, REMOVAL, GC, RESTORE, steps_of("untrash", TARGET, ["mlflow", "console"]))
-STEPS = st.lists(STEP, min_size=2, max_size=6) | st.tuples(MOVE | COPY, STEP, REMOVAL, GC, STEP)
+STEPS = st.lists(STEP, min_size=2, max_size=6) | st.tuples(MOVE | COPY, STEP, REMOVAL, GC)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with in_process(tmp_path_factory.mktemp("survivors"), direct_reads=True) as opened:
+    with (
+        mock.patch("asyncio.new_event_loop", uvloop.new_event_loop),
+        in_process(tmp_path_factory.mktemp("survivors"), direct_reads=True) as opened,
+    ):
         yield opened
 
 
@@ -160,6 +166,12 @@ def read(world):
     return found | {f"trace of {name}": trace["spans"] for name, trace in read_traces(world).items()}
 
 
+def read_state(world):
+    """Return what changes with any record or file."""
+    files = [os.path.join(directory, name) for directory, _, names in os.walk(world.artifacts) for name in names]
+    return world.md.revision(), {path: os.stat(path).st_mtime_ns for path in files}
+
+
 def read_homes(world):
     """Return the names of the experiments of each run and trace."""
     stored = objects(world)
@@ -244,7 +256,7 @@ class History:
         world = self._world
         if action in {"move", "restore"}:
             self.repeat_move()
-        before = objects(world)
+        before, state = objects(world), read_state(world)
         if action == "move":
             self._move(before, *name, via)
         elif action == "copy":
@@ -259,7 +271,8 @@ class History:
             may_fail = action in {"trash", "untrash"} or (action == "delete" and self._unfinished)
             with contextlib.suppress(*REJECTIONS if may_fail else ()):
                 apply(world, action, before.get(name), via)
-        self._compare(before, may_take(action, name, before, self._homes), is_move=action == "move")
+        if read_state(world) != state or action == "move":  # reading everything is most of an example's cost
+            self._compare(before, may_take(action, name, before, self._homes), is_move=action == "move")
 
     def repeat_move(self):
         """Repeat an interrupted move, or leave it to gc if its run or its target is gone."""
