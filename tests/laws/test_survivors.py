@@ -9,7 +9,7 @@ from unittest import mock
 import hypothesis
 import pytest
 import uvloop
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 import synod
@@ -34,16 +34,24 @@ def steps_of(action, targets, entry_points):
     return st.tuples(st.just(action), targets, st.sampled_from(entry_points))
 
 
-TARGET = st.sampled_from(EXPERIMENTS) | st.sampled_from(RUNS)
-# A number stands for a move that is interrupted after so many transactions.
-MOVE = steps_of(
-    "move", st.tuples(st.sampled_from(RUNS), st.sampled_from(EXPERIMENTS[::-1])), ["console", "python", "cli", 1, 2, 4]
-)
-COPY = steps_of("copy", st.sampled_from(RUNS), ["and delete the source", "only"])
-REMOVAL = steps_of("trash", TARGET, ["mlflow", "console"]) | steps_of("delete", TARGET, ["python", "cli", "console"])
-GC, RESTORE = (steps_of(action, st.just(""), ["python", "cli"]) for action in ("gc", "restore"))
-STEP = st.one_of(MOVE, COPY, REMOVAL, GC, RESTORE, steps_of("untrash", TARGET, ["mlflow", "console"]))
-STEPS = st.lists(STEP, min_size=2, max_size=6) | st.tuples(MOVE | COPY, STEP, REMOVAL, GC)
+def histories(runs):
+    """Return a strategy for the steps in a store with these runs."""
+    run = st.sampled_from(runs)
+    target = st.sampled_from(EXPERIMENTS) | run
+    # A number stands for a move that is interrupted after so many transactions.
+    moves = steps_of("move", st.tuples(run, st.sampled_from(EXPERIMENTS[::-1])), ["console", "python", "cli", 1, 2, 4])
+    copies = steps_of("copy", run, ["and delete the source", "only"])
+    removal = steps_of("trash", target, ["mlflow", "console"]) | steps_of(
+        "delete", target, ["python", "cli", "console"]
+    )
+    gc, restore = (steps_of(action, st.just(""), ["python", "cli"]) for action in ("gc", "restore"))
+    step = st.one_of(moves, copies, removal, gc, restore, steps_of("untrash", target, ["mlflow", "console"]))
+    return st.lists(step, min_size=2, max_size=6) | st.tuples(moves | copies, step, removal, gc)
+
+
+# Each step reads every run, so a generated store has only two. The fixed histories have all five.
+PAIRS = [("cv", "fold"), ("stock", "scratch"), ("cv", "fork"), ("cv", "stock")]
+CASES = st.one_of([st.tuples(st.just(runs), st.booleans(), histories(runs)) for runs in PAIRS])
 
 
 @pytest.fixture(scope="module")
@@ -76,13 +84,17 @@ def log_trace(world, identity, experiment, run_id):
     world.console.request("POST", "/v1/traces", json=spans, headers={"x-mlflow-experiment-id": experiment})
 
 
-def fill(world, is_default_older):
-    api, starts = world.mlflow, [("cv", "paper"), ("scratch", None)]
-    runs = {name: train(world, name, experiment=home) for name, home in sorted(starts, reverse=is_default_older)}
-    train(world, "fold", parent=runs["cv"])
-    train(world, "fork", fork_from=runs["cv"], step=1)
-    api("POST runs/create", experiment_id=str(objects(world)["paper"].id), run_name="stock")
-    for name in RUNS:
+def fill(world, names, is_default_older):
+    api, runs = world.mlflow, {}
+    for name in sorted(("default", "paper"), reverse=not is_default_older):
+        api("POST experiments/create", name=name)
+    for name in names:
+        if name == "stock":
+            api("POST runs/create", experiment_id=str(objects(world)["paper"].id), run_name="stock")
+        else:
+            cv = runs.get("cv")
+            options = {"cv": {"experiment": "paper"}, "fold": {"parent": cv}, "fork": {"fork_from": cv, "step": 1}}
+            runs[name] = train(world, name, **options.get(name, {}))
         run_id = objects(world)[name].mlflow_id
         info = api("GET runs/get", run_id=run_id)["run"]["info"]
         world.console.artifact("PUT", f"{info['artifact_uri']}/uploaded/weights", name.encode())
@@ -314,22 +326,32 @@ class History:
         assert not is_move or self._homes == expected
 
 
-@pytest.mark.parametrize("batch", range(math.ceil(FRESH_EXAMPLES / 100) or 1))
-@hypothesis.settings(
-    law, max_examples=BATCH_EXAMPLES or 3, phases=["explicit", "generate"]
-)  # short, and slow to shrink
-@given(is_default_older=st.booleans(), steps=STEPS)
-@example(is_default_older=True, steps=[("trash", "default", "mlflow"), ("gc", "", "cli"), ("restore", "", "python")])
-@example(is_default_older=False, steps=[("delete", "paper", "cli"), ("restore", "", "cli")])
-@example(False, [("move", ("cv", "keepers"), "console"), ("restore", "", "cli"), ("delete", "paper", "python")])
-@example(False, [("move", ("cv", "keepers"), 1), ("trash", "paper", "mlflow"), ("gc", "", "python")])
-@example(False, [("copy", "stock", "and delete the source"), ("trash", "paper", "mlflow"), ("gc", "", "python")])
-def test_what_is_not_taken_stays_as_it_was(cluster, batch, is_default_older, steps):
+def play(cluster, runs, is_default_older, steps):
     with contextlib.closing(World(cluster)) as world, world.active():
-        fill(world, is_default_older)
+        fill(world, runs, is_default_older)
         history = History(world)
         for step in steps:
-            hypothesis.event(step[0])
             history.take(*step)
         history.repeat_move()
         assert not cluster.store.call(lambda store: check(store, prefix=world.prefix)).faults
+
+
+@pytest.mark.parametrize("batch", range(math.ceil(FRESH_EXAMPLES / 100) or 1))
+@hypothesis.settings(law, max_examples=BATCH_EXAMPLES or 5, phases=["generate"])  # examples are short, and slow
+@given(case=CASES)
+def test_what_is_not_taken_stays_as_it_was(cluster, batch, case):
+    play(cluster, *case)
+
+
+@pytest.mark.parametrize(
+    ("is_default_older", "steps"),
+    [
+        (True, [("trash", "default", "mlflow"), ("gc", "", "cli"), ("restore", "", "python")]),
+        (False, [("delete", "paper", "cli"), ("restore", "", "cli")]),
+        (False, [("move", ("cv", "keepers"), "console"), ("restore", "", "cli"), ("delete", "paper", "python")]),
+        (False, [("move", ("cv", "keepers"), 1), ("trash", "paper", "mlflow"), ("gc", "", "python")]),
+        (False, [("copy", "stock", "and delete the source"), ("trash", "paper", "mlflow"), ("gc", "", "python")]),
+    ],
+)
+def test_fixed_histories(cluster, is_default_older, steps):
+    play(cluster, RUNS, is_default_older, steps)

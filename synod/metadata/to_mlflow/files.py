@@ -83,7 +83,7 @@ class FileCopier:
         is_uploaded = current == self._mark.fingerprint
         if is_uploaded and self._mark.is_adapted:
             return None
-        if is_uploaded and not _needs_adapting(self._source.file_names(files)):
+        if is_uploaded and self._destination.imported is None and not _needs_adapting(self._source.file_names(files)):
             return str(FilesMark(current, is_adapted=True, model_files=()))
         problems, failures, hashes = report.problems, len(report.failed), set[str]()
         with self._source.downloaded(files) as scratch:

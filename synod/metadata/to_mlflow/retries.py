@@ -28,7 +28,7 @@ PAUSE_MAX_S: Final = 10.0
 
 REFUSED_BY_DATABASE: Final = re.compile(
     r"IntegrityError|DataError|sqlalche\.me/e/\d+/(?:gkpj|9h9h)"
-    r"|Incorrect string value|ProgramLimitExceeded|NUL \(0x00\)"
+    r"|Incorrect string value|ProgramLimitExceeded|NUL \(0x00\)|Failed to set tags"
 )
 """MLflow passes on its database's errors with the status 400, 500 or 503. Only the text blames a value."""
 

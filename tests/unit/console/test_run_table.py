@@ -235,3 +235,30 @@ async def test_the_last_of_many_parameters_are_offered_and_shown(console, monkey
     page = (await console.get("/runs")).text
     assert all(f'title="{seed}"' in page for seed in (71, 72, 73))
     assert ('value="params.weight_decay"' in page) if count == 200 else ("more are not listed" in page)
+
+
+@pytest.mark.parametrize(("metric", "best"), [("val_acc", 11), ("val_loss", 11), ("width", 0)])
+async def test_grouped_charts_begin_with_the_best_groups(console, metric, best):
+    for depth in range(12):
+        async with console.md.execution("synod.run", params={"depth": depth}) as run:
+            await run.log(0, {metric: -depth if "loss" in metric else depth})
+    (plot,) = (await console.get(f"/means.json?group=params.depth&metric={metric}")).json()["plots"]
+    assert [int(each["group"]) for each in plot["curves"]] == [abs(best - rank) for rank in range(10)]
+    assert re.findall(r"Select the group (\d+)", (await console.get("/runs?group=params.depth")).text)[0] == str(best)
+
+
+async def test_the_list_beside_the_curves_plays_down_what_all_names_share(console):
+    ids = []
+    for rate in ("1e-4", "1e-3"):
+        async with console.md.execution("synod.run", name=f"<b>ert-base_lr={rate}_cosine") as run:
+            await run.log(0, {"loss": 1})
+        ids.append(str(run.id))
+    page = (await console.get(f"/compare?runs={','.join(ids)}")).text
+    assert '<span class="shared">&lt;b&gt;ert-base_lr=</span>1e-4_<span class="shared">cosine</span>' in page
+
+
+async def test_a_model_shows_its_aliases_above_its_versions(console):
+    for _ in range(3):
+        await console.md.publish(await console.md.draft("model", "net"))
+    await console.md.alias("net@production", 1)
+    assert "@production" in (await console.get("/models/net")).text.partition("<table")[0]

@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 from synod.cli.md.group import md
-from synod.metadata.to_mlflow.limits import fit_keys
+from synod.metadata.to_mlflow.limits import fit_keys, fold
 
 
 def test_names_that_mlflow_refuses_get_distinct_keys_and_are_listed():
@@ -22,3 +22,11 @@ def test_a_url_with_a_password_is_refused_and_not_repeated(scheme):
         True,
         False,
     )
+
+
+def test_of_names_that_mysql_takes_for_one_the_first_to_arrive_keeps_its_key():
+    first = fit_keys("tag", ["k", "größe"], print, fold)
+    later = fit_keys("tag", ["K", "k", "grosse", "größe"], print, fold, first.values())
+    assert first.items() < later.items()
+    assert len(set(map(fold, later.values()))) == 4
+    assert fit_keys("tag", later, print, fold, later.values()) == later

@@ -38,10 +38,10 @@ def test_a_logged_model_of_a_deleted_experiment_is_copied_only_for_a_version(md)
 
 
 @pytest.mark.heavy
-def test_the_properties_of_an_experiment_become_tags(md, monkeypatch):
+def test_the_properties_of_an_experiment_become_tags(md):
     experiments = pytest.importorskip("synod.metadata.to_mlflow.experiments")
-    monkeypatch.setattr(experiments, "all_pages", lambda *_: ())
-    source, target = SourceStore(md, None, None), MagicMock()
+    source, target = SourceStore(md, None, None), MagicMock(collate=str)
+    target.changed_tags = lambda _label, _imported, ours, *_: ours.items()
     (experiment,) = source.inventory().experiments
     experiments.ExperimentCopier(source, target).copy(replace(experiment, custom={"budget": 3}))
     tags = dict(call.args[1:] for call in target.client.set_experiment_tag.call_args_list)

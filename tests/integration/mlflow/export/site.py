@@ -50,6 +50,7 @@ class Site:
 
     def export(self, url=None, status=0):
         """Return the report, with the standard error."""
+        client_of(url or self.server)  # a real export is a new process
         result = self.command("export", "mlflow", url or self.server, "--json", status=status)
         return json.loads(result.stdout or "{}") | {"stderr": result.stderr}
 
