@@ -606,7 +606,7 @@ def watch_promotions(
     @contextmanager
     def open_watch() -> Iterator[SyncChanges[Promotion]]:
         url = _url(endpoints)
-        with (FILE_STORES.borrow if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
+        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
             yield Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce)
 
     return PromotionStream(open_watch)

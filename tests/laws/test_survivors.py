@@ -90,7 +90,11 @@ def fill(world, names, is_default_older):
         api("POST experiments/create", name=name)
     for name in names:
         if name == "stock":
-            api("POST runs/create", experiment_id=str(objects(world)["paper"].id), run_name="stock")
+            api(
+                "POST runs/create",
+                experiment_id=str(world.md.by_name("synod.experiment", "paper").id),
+                run_name="stock",
+            )
         else:
             cv = runs.get("cv")
             options = {"cv": {"experiment": "paper"}, "fold": {"parent": cv}, "fork": {"fork_from": cv, "step": 1}}

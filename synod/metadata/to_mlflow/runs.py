@@ -157,7 +157,7 @@ class RunCopier:
 
     def _copy_status(self, run: Execution, entity: Run, there: Any, imported: ImportedFields | None) -> None:
         status, end_time = entity.info.status, entity.info.end_time
-        ours, theirs = status, there.info.status
+        ours, theirs = str(status), there.info.status
         if ours == theirs and end_time:
             ours, theirs = f"{ours} at {end_time}", f"{theirs} at {there.info.end_time}"
         if not self._target.should_write(run.label, imported, "status", ours, theirs):
