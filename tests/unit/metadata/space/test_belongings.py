@@ -186,6 +186,7 @@ def test_an_interrupted_move_loses_nothing(world, run, after, then):
 @pytest.mark.heavy
 def test_children_keep_their_other_experiments_and_forks_and_linked_traces_stay(world, run, caplog):
     start(world, "grandchild", "other", parent=objects(world)["child"].id).finish()
+    world.md.associate(objects(world)["grandchild"], objects(world)["old"])
     start(world, "elsewhere", parent=run.id).finish()
     start(world, "fork", fork_from=run.id, step=1).finish()
     world.cli("move", "elsewhere", "other")
