@@ -229,7 +229,7 @@ WRITES = {
     "execution": lambda s: enter_and_leave(s.md.execution("Train", inputs=[s.data], context="e", ttl_s=TTL_S)),
     "resume": lambda s: enter_and_leave(s.md.resume(s.failed, ttl_s=TTL_S)),
     "detach_attempt": lambda s: s.md.detach_attempt(s.failed, 1),
-    "move_run": lambda s: s.md.move_run(s.trained, "keepers"),
+    "move_run": lambda s: s.md.move_run(s.failed, "keepers"),
     "cancel": lambda s: s.md.cancel(s.running.id),
     "reap": lambda s: s.running and s.md.reap(),
     "load": load,

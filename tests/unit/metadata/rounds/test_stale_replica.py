@@ -111,6 +111,7 @@ REJECTED = {
     "execution": ("data", delete("data"), NotFound),
     "resume": ("failed", delete("failed"), NotFound),
     "detach_attempt": ("failed", delete("failed"), NotFound),
+    "move_run": ("failed", delete("failed"), NotFound),
     "cancel": ("running", lambda s: s.running.complete(), WrongState),
     "load": ("project", delete("project"), NotFound),
 }
