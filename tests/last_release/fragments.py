@@ -52,7 +52,7 @@ def test_a_slurm_job_logs_from_its_checkpoint_on(run_example, monkeypatch):
 def test_only_the_last_checkpoints_are_kept(run_example):
     with synod.start_run() as run:
         for epoch in range(4):
-            run_example("how-to/space.md", "keep=", run=run, epoch=epoch)
+            run_example("how-to/space.md", "keep=", run=run, epoch=epoch, loss=0.5)
     with synod.connect() as store:
         files = set(synod.Metadata(store).files(run.id))
     assert {name for name in files if name.endswith(".pt")} == {"last.pt", "epoch-1.pt", "epoch-2.pt", "epoch-3.pt"}

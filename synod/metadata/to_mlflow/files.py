@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from mlflow.store.artifact.artifact_repository_registry import get_artifact_repository
 
 from synod.metadata.assets.file_tree import is_within
-from synod.metadata.assets.media_names import find_missing_thumbnails
+from synod.metadata.assets.media_names import find_missing_thumbnails, parse_media_name
 from synod.metadata.model import Artifact
 from synod.metadata.to_mlflow.imports import ImportedFields
 from synod.metadata.to_mlflow.limits import fingerprint
@@ -26,6 +26,7 @@ from synod.metadata.to_mlflow.source import Files, SourceStore, fingerprint_file
 from synod.metadata.to_mlflow.target import TargetServer
 
 MODEL_FILE: Final = "MLmodel"
+CHARTED: Final = ("png", "webp")
 
 HASHES_MAX: Final = 200
 """So many fit in a tag."""
@@ -79,6 +80,7 @@ class FileCopier:
 
     def copy(self, files: Files, new_id: Callable[[str], str]) -> str | None:
         """Upload what the destination lacks, and return its new `FILES_TAG`, if any. Raises `ContentError`."""
+        self._note_uncharted(files)
         report, current = self._target.report, fingerprint_files(files)
         is_uploaded = current == self._mark.fingerprint
         if is_uploaded and self._mark.is_adapted:
@@ -103,6 +105,14 @@ class FileCopier:
         if len(report.failed) > failures:
             return None
         return str(FilesMark(current, report.problems == problems, hashes))
+
+    def _note_uncharted(self, files: Files) -> None:
+        names = [] if isinstance(files, Artifact) else [parse_media_name(each.name or "") for each in files.logged]
+        for key in sorted(
+            {each.key for each in names if each and each.kind == "images" and each.extension not in CHARTED}
+        ):
+            note = self._target.note_for(self._destination.label)
+            note(f"MLflow's charts show only PNG and WebP, so other images of {key!r} are only among the files")
 
     def _add_thumbnails(self, directory: Path, names: list[str]) -> list[str]:
         missing = {name: image for name, image in find_missing_thumbnails(names).items() if self._size(name) is None}

@@ -80,7 +80,7 @@ def test_each_belonging_arrives_or_is_reported(site):
         source.log({"loss": 1}, step=0)
     site.start_run("owner", key="job", fork_from=source, step=1).finish(MemoryError())
     with site.start_run("owner", key="job", step=1) as owner:
-        owner.log({"sample": synod.Image(b"\x89PNG ")}, step=1)
+        owner.log({"sample": synod.Image(b"\x89PNG "), "photo": synod.Image(b"\xff\xd8\xff\xe0")}, step=1)
         owner.log_artifact(b"notes", "notes")
         owner.log_model(site.new_file("weights", "1"), "net")
         site.start_run("child", parent=owner).finish()
@@ -89,6 +89,7 @@ def test_each_belonging_arrives_or_is_reported(site):
     trace = traces.summary(traces.trace_id(1), info.experiment_id, trace_metadata={"mlflow.sourceRun": info.run_id})
     httpx.post(f"{site.console}{traces.V3}traces", json=trace, timeout=120).raise_for_status()
     report, theirs = site.export(), read_answers(site.server)
+    assert "other images of 'photo'" in str(report)
     copy = theirs["runs"][info.run_id]
     arrived = {
         Belonging.CHILDREN: info.run_id in [each["parent"] for each in theirs["runs"].values()],
