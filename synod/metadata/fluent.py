@@ -73,7 +73,7 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
     """
     url, settings = _url(url), make_options(_options(options))
     if scheme_of(str(url)) == "file":
-        return FILE_STORES.connect(url, settings, has_own_options=bool(options))
+        return FILE_STORES.connect(url, settings)
     return Store(url, settings)
 
 
@@ -606,7 +606,7 @@ def watch_promotions(
     @contextmanager
     def open_watch() -> Iterator[SyncChanges[Promotion]]:
         url = _url(endpoints)
-        with (FILE_STORES.borrow if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
+        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
             yield Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce)
 
     return PromotionStream(open_watch)
