@@ -10,7 +10,7 @@ import click
 
 from replica.extras import MissingExtra, missing_extra, require
 from replica.text.output import json_text, printable
-from replica.text.plurals import counted
+from replica.text.plurals import counted, counted_kinds
 from synod.cli.arguments import combine_options
 from synod.cli.connection import open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
@@ -297,7 +297,7 @@ def _needed(place: str, what: str) -> str:
 
 
 def _counted(counts: dict[str, int]) -> str:
-    return ", ".join(f"{count} {name}" for name, count in sorted(counts.items())) or "nothing"
+    return counted_kinds(sorted(counts.items()))
 
 
 def _fail_with(error: Exception) -> NoReturn:

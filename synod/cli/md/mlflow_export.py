@@ -12,6 +12,7 @@ import msgspec
 
 from replica.extras import MissingExtra, extra
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted_kinds
 from synod.cli.exit_status import FAILED, fail
 from synod.cli.md.common import check_source, open_metadata
 
@@ -49,7 +50,7 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
         click.echo(json_text(msgspec.to_builtins(report)))
     else:
         for label, counts in (("added", report.added), ("there already", report.there)):
-            click.echo(f"{label}: {', '.join(f'{count} {kind}' for kind, count in counts.items()) or 'nothing'}")
+            click.echo(f"{label}: {counted_kinds(counts.items())}")
         sections = {
             "left out": report.left_out,
             "left alone": report.left_alone,

@@ -123,7 +123,7 @@ async def _children(metadata: AsyncMetadata, runs: Sequence[Execution], revision
 def _respond(request: Request, runs: Sequence[Execution], failures: list[tuple[Execution, str]], back: str) -> Response:
     if not failures:
         return redirect(request, back)
-    title = f"{len(runs) - len(failures)} of {len(runs)} runs were changed"
+    title = f"{len(runs) - len(failures)} of {counted(len(runs), 'run')} were changed"
     return render_page(request, "problem.html", status=409, title=title, text="", failures=failures, back=back)
 
 

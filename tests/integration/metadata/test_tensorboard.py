@@ -191,7 +191,7 @@ def test_the_command_reports_what_it_did(logs, tmp_path):
         endpoints = ["--endpoints", f"file:{tmp_path}/store", "--timeout", "120"]
         return CliRunner().invoke(import_command, ["tensorboard", str(directory), *endpoints, *options])
 
-    assert "added: 2 histograms, 3 images, 6 points, 1 runs" in run(logs / "torch/torn", "--experiment", "old").output
+    assert "added: 2 histograms, 3 images, 6 points, 1 run\n" in run(logs / "torch/torn", "--experiment", "old").output
     assert "added: nothing" in run(logs / "torch/torn").output
     assert "note: add_hparams and add_scalars wrote 3" in run(logs / "torch/tuned").output
     merged = run(logs / "torch/tuned", "--merge").output

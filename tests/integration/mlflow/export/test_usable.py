@@ -115,7 +115,7 @@ def test_the_guide_on_the_default_local_store(server, shell):
             run.log_model("weights", "net", aliases="production")
 
     train("1")
-    assert "added: 1 experiments, 1 runs, 1 models, 1 versions" in shell(command).stdout
+    assert "added: 1 experiment, 1 run, 1 model, 1 version" in shell(command).stdout
     train("2")
     assert "moved: net@production from version 1 to version 2" in shell(command).stdout
     assert read_answers(server)["models"]["net"]["versions"]["2"]["files"] == {"weights": "2"}
