@@ -4,7 +4,7 @@ import textwrap
 
 import pytest
 
-from tests.faults.test_trainings import endpoints, lab  # noqa: F401 - fixtures
+from tests.faults.trainings_support import endpoints, lab  # noqa: F401 - fixtures
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.heavy

@@ -29,10 +29,10 @@ from tests.support.releases import (
     using_release,
 )
 
-from .test_kill import digests_at_one_position
-from .test_kill_keyed import Load
-from .test_mixed_cluster import Upgrade
-from .test_upgrade import assert_linearizable, formats, levels
+from .kill_keyed_support import Load
+from .kill_support import digests_at_one_position
+from .mixed_cluster_support import Upgrade
+from .upgrade_support import assert_linearizable, formats, levels
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

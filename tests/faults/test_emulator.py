@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.faults import lmdb_writer
+from tests.faults.emulator_support import DISK_BYTES, acknowledged_in, note
 from tests.support.emulator import (
     Disk,
     Emulator,
@@ -26,7 +27,6 @@ from tests.support.emulator.cache import SECTOR_BYTES, PowerLost
 
 CUTS = 6
 LIFETIME_S = 90.0
-DISK_BYTES = 128 << 20
 OLD, NEW = b"o" * SECTOR_BYTES, b"n" * SECTOR_BYTES
 
 emulated = [
@@ -41,19 +41,10 @@ def boot_writer(disk: Disk, mode: str, records: Path, **options: Any) -> Machine
     return Emulator.boot(disk, command, timeout_s=LIFETIME_S, records=records, **options)
 
 
-def note(text: str) -> None:
-    """Print a line, which pytest shows on failure and with -s."""
-    sys.stdout.write(f"{text}\n")
-
-
 def kept_by(machine: Machine) -> int:
     """Return how many numbers the writer found at startup."""
     first = machine.wait_for_line(lambda line: line.startswith("kept "), timeout_s=LIFETIME_S)
     return int(machine.lines()[first].split()[1])
-
-
-def acknowledged_in(lines: tuple[str, ...]) -> list[int]:
-    return [int(line.split()[1]) for line in lines if line.startswith("acknowledged ")]
 
 
 class TestDrive:

@@ -15,9 +15,9 @@ import pytest
 
 from bench.load.increments import Audit, Outcome, audit
 from deploy import Cluster
-from deploy.administration import admin
 from replica.client import connect_async
 from tests.faults import guest_cluster
+from tests.faults.kill_support import digests_at_one_position
 from tests.support.load import IncrementClient
 
 IN_FLIGHT = 64
@@ -99,19 +99,6 @@ def run_kills(cluster: Cluster, kills: int, kill: object, seed: int) -> tuple[li
         for begin, following in zip(kill_times, [*kill_times[1:], end], strict=True)
     ]
     return outcomes, gaps
-
-
-def digests_at_one_position(cluster: Cluster) -> list[str]:
-    """Return each replica's state digest, once all have applied the same position.
-
-    A retry of an executed batch may still be in flight after its client has all replies. It changes only the session's
-    last-used time, but that is part of the state.
-    """
-    while True:
-        frontier = max(status.applied for status in cluster.wait_ready())
-        replies = [admin.digest(endpoint, frontier) for endpoint in cluster.endpoints]
-        if len({reply.applied for reply in replies}) == 1:
-            return [reply.digest for reply in replies]
 
 
 def verify(cluster: Cluster, outcomes: list[Outcome], gaps: list[float]) -> Audit:

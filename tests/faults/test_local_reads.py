@@ -13,8 +13,8 @@ from deploy.administration import admin
 from deploy.commands.top import counters_of
 from replica.rpc import Channel, RpcError
 from replica.verification import Verdict, check
-from tests.faults.test_kill_keyed import KEYS, Load
-from tests.integration.gateways.test_gateway import get, put
+from tests.faults.kill_keyed_support import KEYS, Load
+from tests.integration.gateways.gateway_support import get, put
 from tests.support.nodes import eventually
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(300)]

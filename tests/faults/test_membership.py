@@ -14,8 +14,8 @@ from deploy import Cluster
 from deploy.administration import admin
 from replica.client import connect_async
 from replica.verification import Verdict, check
-from tests.faults.test_kill import digests_at_one_position
-from tests.faults.test_kill_keyed import KEYS, Load
+from tests.faults.kill_keyed_support import KEYS, Load
+from tests.faults.kill_support import digests_at_one_position
 from tests.support.clusters import wait_for_all
 from tests.support.load import IncrementClient
 

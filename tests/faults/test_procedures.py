@@ -24,18 +24,14 @@ from replica import __version__
 from replica.client import connect
 from replica.node.maintenance.housekeeping import ISOLATED_S
 from synod.cli import main
+from tests.faults.procedures_support import program
 from tests.support.etcd_tools import needs_etcd
 from tests.support.nodes import eventually
 from tests.support.releases import RELEASE_0_8, released_sources, run_cli
 
+__all__ = ["program"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-
-
-@pytest.fixture(scope="module")
-def program(tmp_path_factory):
-    if not go.has_etcd_client():
-        pytest.skip(go.NO_ETCD_CLIENT)
-    return go.build(Path(__file__).parent / "etcd_application/main.go", tmp_path_factory.mktemp("go") / "application")
 
 
 class Scenario:

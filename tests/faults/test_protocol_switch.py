@@ -11,8 +11,8 @@ from deploy.administration import admin
 from deploy.administration.members import Members
 from replica.client import connect_async
 from replica.verification import Verdict, check
-from tests.faults.test_kill_keyed import WORKERS, Load
-from tests.faults.test_watch_kill import LAST_KEY, follow
+from tests.faults.kill_keyed_support import WORKERS, Load
+from tests.faults.watch_kill_support import LAST_KEY, follow
 from tests.support.load import IncrementClient
 from tests.support.nodes import eventually
 

@@ -13,7 +13,7 @@ from bench.load.increments import Audit, Outcome, audit
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from replica.client import connect_async
-from tests.faults.test_kill import digests_at_one_position
+from tests.faults.kill_support import digests_at_one_position
 from tests.support.load import IncrementClient
 
 

@@ -32,7 +32,7 @@ from replica.wire import typed as wire
 from tests.support.nodes import eventually, nodes
 from tests.support.releases import RELEASE_0_9, released_sources, run_cli
 
-from .test_procedures import program  # noqa: F401 - a fixture
+from .procedures_support import program  # noqa: F401 - a fixture
 
 CALLERS = 16
 TTL_S = 8

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.test_emulator import DISK_BYTES, acknowledged_in, note
+from tests.faults.emulator_support import DISK_BYTES, acknowledged_in, note
 from tests.support.emulator import Disk, Emulator, Writeback
 
 CUTS = 8

@@ -5,31 +5,15 @@ import signal
 
 import pytest
 
+from tests.faults.trainings_support import endpoints, lab
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import Workstation, stop_local_replica, wait_until
+
+__all__ = ["endpoints", "lab"]
 
 pytestmark = pytest.mark.heavy
 
 slow = pytest.mark.slow
-
-
-@pytest.fixture(scope="module")
-def endpoints(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("store")
-    yield f"local:{directory}"
-    stop_local_replica(directory)
-
-
-@pytest.fixture
-def lab(tmp_path, endpoints):
-    made = Workstation(tmp_path, endpoints)
-    try:
-        made.md.define_type("Train", kind="execution")
-        made.md.define_type("Model")
-        yield made
-        made.check()
-    finally:
-        made.close()
 
 
 # ------------------------------------------------------------------------------------------------------------- SIGTERM

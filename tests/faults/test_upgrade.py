@@ -23,10 +23,10 @@ from deploy.administration import admin, etcd
 from deploy.commands.top import counters_of
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION, read_identity
-from replica.verification import Verdict, check
+from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
 from synod.metadata import Metadata
 from synod.metadata.check import check as check_metadata
+from tests.faults.upgrade_support import WORKERS, assert_linearizable, formats, levels
 from tests.support import metadata_writers
 from tests.support.load import IncrementClient
 from tests.support.nodes import RawSession, RequestRejected, eventually
@@ -44,8 +44,8 @@ from tests.support.releases import (
     run_cli,
 )
 
-from .test_kill import digests_at_one_position
-from .test_kill_keyed import Load
+from .kill_keyed_support import Load
+from .kill_support import digests_at_one_position
 
 RELEASES = {
     "first": (RELEASED, 1),
@@ -59,7 +59,6 @@ RELEASES = {
 }
 """The commit and the data format of each."""
 
-WORKERS = 4
 ACKNOWLEDGED_BETWEEN = 300
 PAUSE_DURING_A_STAGE_S = 0.05
 """A stage brings its own clients. Before and during each restart, the load runs at full speed."""
@@ -94,17 +93,6 @@ def cluster(tmp_path: Path, sources: Path, protocol: str, options: tuple[str, ..
         found.down(timeout_s=5.0)
 
 
-def formats(cluster: Cluster) -> set[int]:
-    """Return the format versions of the data directories."""
-    return {
-        read_identity(cluster.folder / f"replica-{each.replica}" / "data").format for each in cluster.layout.replicas
-    }
-
-
-def levels(cluster: Cluster) -> set[int]:
-    return {admin.status(endpoint).feature_level for endpoint in cluster.endpoints}
-
-
 async def upgrade_under_load(
     cluster: Cluster, at_each_stage: Callable[[int], Awaitable[None]] = lambda _upgraded: asyncio.sleep(0)
 ) -> Load:
@@ -136,12 +124,6 @@ async def upgrade_under_load(
     await asyncio.gather(*workers)
     await load.end()
     return load
-
-
-def assert_linearizable(load: Load) -> None:
-    report = check(load.recorder.history())
-    assert report.verdict is Verdict.OK, report.explanation
-    assert not load.torn
 
 
 @pytest.mark.slow

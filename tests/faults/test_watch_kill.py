@@ -8,35 +8,11 @@ import pytest
 
 import replica.client.watches.engine
 from deploy import Cluster
-from replica.client import AsyncStore, Compacted, WatchBatch, connect_async
-from tests.support.nodes import WAIT_TIMEOUT_S, eventually
+from replica.client import WatchBatch, connect_async
+from tests.faults.watch_kill_support import LAST_KEY, follow
+from tests.support.nodes import eventually
 
 WRITES_BETWEEN_KILLS = 300
-
-LAST_KEY = b"the end"
-"""The key that is written last. A watch may deliver it before the writer gets its reply."""
-
-
-async def follow(store: AsyncStore, seen: dict[int, WatchBatch], rng: random.Random) -> None:
-    """Watch from revision 1 until `LAST_KEY`, with random pauses, and resume after compactions."""
-    watch = store.watch(revision=1)
-    last = 0
-    while last not in seen or seen[last].events[0].key != LAST_KEY:
-        try:
-            async with asyncio.timeout(WAIT_TIMEOUT_S):
-                batch = await watch.next()
-        except Compacted as compacted:
-            if compacted.revision <= last + 1:
-                pytest.fail(f"received revision {last}, but must resume from {compacted.revision}")
-            last = compacted.revision - 1
-            watch = store.watch(revision=compacted.revision)
-            continue
-        assert batch.revision == last + 1, "a revision was skipped or repeated"
-        last = batch.revision
-        seen[last] = batch
-        if rng.random() < 0.01:
-            await asyncio.sleep(rng.random() * 0.1)
-    watch.close()
 
 
 async def wait_for_writes(written: dict[int, tuple[bytes, bytes]]) -> None:

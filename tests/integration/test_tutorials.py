@@ -1,7 +1,6 @@
 """The tutorials for ML engineers and researchers, and the guide to Optuna, work as written."""
 
 import os
-import re
 import shlex
 import subprocess
 import sys
@@ -9,12 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.tutorials_support import blocks
 from tests.support.docs import DOCS, examples, is_shown
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
-
-
-def blocks(tutorial, language):
-    return re.findall(rf"```{language}\n(.*?)```", (DOCS / "tutorials" / tutorial).read_text(), re.DOTALL)
 
 
 @pytest.fixture

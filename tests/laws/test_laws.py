@@ -3,7 +3,6 @@
 import itertools
 import logging
 import math
-import os
 from dataclasses import replace
 
 import hypothesis
@@ -20,25 +19,13 @@ from synod.metadata.transfer.resumed_runs import ResumedRunLoader
 from tests.laws.events import Continue, Detach, Evaluate, Maintain, Move, Promote, Sync, play, spooled_processes
 from tests.laws.frameworks import TRAINERS
 from tests.laws.jobs import HOSTS, Job, Launch, jobs, pick
+from tests.laws.laws_support import BATCH_EXAMPLES, FRESH_EXAMPLES, law
 from tests.laws.world import new_world
 from tests.model.planted import PlantedBug
 from tests.model.rules.declaration import one_of
-from tests.support.sweeps import sweep
-
-FRESH_EXAMPLES = int(os.environ.get("LAW_EXAMPLES", "0"))
-BATCH_EXAMPLES = min(FRESH_EXAMPLES, 100)
 
 pytestmark = pytest.mark.timeout(900 + 5 * BATCH_EXAMPLES)
 
-law = hypothesis.settings(
-    max_examples=BATCH_EXAMPLES or sweep(45),
-    derandomize=not FRESH_EXAMPLES,
-    phases=["explicit", "generate", "shrink"],
-    database=None,
-    deadline=None,
-    report_multiple_bugs=False,
-    suppress_health_check=list(hypothesis.HealthCheck),
-)
 
 ENDS = ("failed", "complete", "killed")
 POSITION = st.integers(0, 3)

@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 import synod
 from synod.metadata.check import check
 from synod.metadata.model import is_deleted
-from tests.laws.test_laws import BATCH_EXAMPLES, FRESH_EXAMPLES, law
+from tests.laws.laws_support import BATCH_EXAMPLES, FRESH_EXAMPLES, law
+from tests.laws.survivors_support import log_trace, objects, resolve_in_run
 from tests.model.clusters import in_process
 from tests.model.drivers import REJECTIONS, Rejected
 from tests.model.world import World
@@ -63,10 +64,6 @@ def cluster(tmp_path_factory):
         yield opened
 
 
-def objects(world):
-    return {each.name: each for kind in ("synod.run", "synod.experiment") for each in world.md.find(kind)}
-
-
 def train(world, name, **options):
     """Log a run whose version has an earlier step, so that it reads its values from the run."""
     with world.on_host("host"), synod.start_run(name, params={"name": name}, **options, **world.address) as run:
@@ -75,13 +72,6 @@ def train(world, name, **options):
         run.log_artifact(name.encode(), "native")
         run.log_model(world.new_file(name.encode()), name, step=1, aliases="best")
     return run
-
-
-def log_trace(world, identity, experiment, run_id):
-    summary = traces.summary(identity, experiment, trace_metadata={"mlflow.sourceRun": run_id})
-    world.console.request("POST", traces.V3 + "traces", json=summary)
-    spans = traces.export_request(traces.span(identity))
-    world.console.request("POST", "/v1/traces", json=spans, headers={"x-mlflow-experiment-id": experiment})
 
 
 def fill(world, names, is_default_older):
@@ -136,14 +126,6 @@ def read_run(world, run):
         "history": [world.mlflow("GET metrics/get-history", run_id=run.mlflow_id, metric_key=name) for name in names],
         "files": (uri, files, {name: world.console.artifact("GET", f"{uri}/{name}") for name in files}),
     }
-
-
-def resolve_in_run(world, run_id, path):
-    """Return where MLflow's client finds ``runs:/RUN/PATH``. It looks for a logged model in the run's experiment."""
-    info = world.mlflow("GET runs/get", run_id=run_id)["run"]["info"]
-    found = world.mlflow("POST logged-models/search", experiment_ids=[info["experiment_id"]], filter=f"name = '{path}'")
-    own = [each["info"] for each in found.get("models", ()) if each["info"]["source_run_id"] == run_id]
-    return own[0]["artifact_uri"] if own else f"{info['artifact_uri']}/{path}"
 
 
 def read_logged_model(world, model):

@@ -13,7 +13,7 @@ from replica.consensus.switching import switched_configuration
 from replica.driver.preferred_region import HANDOVER_TIMEOUTS, HANDOVER_TIMEOUTS_MAX, PreferredRegion
 from replica.driver.step_down import StepDownPolicy
 from replica.simulation.runner import Simulation, plan_of
-from tests.simulation.test_lasting_faults import advance, ballots, put
+from tests.simulation.lasting_faults_support import advance, ballots, put
 from tests.support.sweeps import sweep
 
 PROTOCOLS = ["multipaxos", "fpaxos", "pigpaxos", "raft", "bodega", "n2paxos"]

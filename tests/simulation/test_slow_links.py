@@ -12,7 +12,7 @@ from replica.simulation.slow_links import SLOW_LINKS_CHECK, VALUE_BYTES, SlowLin
 from replica.simulation.violation import Violation
 from replica.simulation.workload.history import OK
 from tests.simulation import primary
-from tests.simulation.test_lasting_faults import (
+from tests.simulation.lasting_faults_support import (
     PER_KEY,
     SINGLE_LEADER,
     TOTAL_ORDER,

@@ -13,8 +13,8 @@ from replica.rpc import Channel, RpcError
 from . import cluster as clusters
 from . import faults
 from .cluster import eventually, start_cluster
+from .failover_support import etcd_client
 from .scripted import simulated
-from .test_failover import etcd_client
 
 pytestmark = pytest.mark.heavy
 

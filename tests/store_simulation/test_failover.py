@@ -3,30 +3,22 @@
 import asyncio
 from contextlib import asynccontextmanager
 from functools import partial
-from random import Random
 
 import pytest
 
 from replica.client.session.connection import Connection
 from replica.gateways import store as gateway_store
 from replica.rpc import RpcError
+from tests.store_simulation.failover_support import etcd_client
 
 from . import faults
 from .cluster import eventually, start_cluster
 from .scripted import simulated
-from .workloads.etcd import EtcdWorkload
 
 pytestmark = pytest.mark.heavy
 
 NO_STALL_S = 3600.0
 """With this ``stall_s``, only a named successor frees a client from a silent replica."""
-
-
-def etcd_client(cluster, node):
-    client = EtcdWorkload(cluster, Random(0))
-    client.timeout_s = 60
-    client.on_start()
-    return partial(client.call, node=node)
 
 
 @asynccontextmanager

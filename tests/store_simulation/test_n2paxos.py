@@ -12,8 +12,8 @@ from replica.transport import state_comparison
 
 from . import faults
 from .cluster import eventually, start_cluster
+from .failover_support import etcd_client
 from .scripted import simulated
-from .test_failover import etcd_client
 from .world.network import NETWORK
 from .world.scheduler import SCHEDULER
 

@@ -8,8 +8,8 @@ from replica.client import PermissionDenied
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
 from synod.metadata import AsyncMetadata
-from tests.integration.node.test_auth import secure, single, synod
-from tests.integration.node.test_security import client
+from tests.integration.node.auth_support import secure, single, synod
+from tests.integration.node.security_support import client
 from tests.support.etcd_auth import UsersClient, cheapen_password_hashes
 
 

@@ -5,10 +5,10 @@ import pytest
 from replica.access.teams import team_prefix
 from synod.console.mlflow.index_warmup import IndexWarmer
 from synod.metadata import AsyncMetadata
-from tests.integration.access.test_teams_console import ANN, BOB, bearer, site
-from tests.unit.console.test_index import SEARCH
-from tests.unit.console.test_index_warmup import add_runs, warming
-from tests.unit.metadata.index.test_engine import until
+from tests.integration.access.teams_console_support import ANN, BOB, bearer, site
+from tests.unit.console.index_support import SEARCH
+from tests.unit.console.index_warmup_support import add_runs, warming
+from tests.unit.metadata.index.engine_support import until
 
 pytestmark = pytest.mark.heavy
 

@@ -20,8 +20,8 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 from synod.cli import main
 from tests.integration.access.accounts import access_of, credential_of, text_of
+from tests.integration.access.single_sign_on_support import secured, slow_machine  # noqa: F401 - a fixture
 from tests.integration.access.support import console_client, post_form
-from tests.integration.access.test_single_sign_on import secured, slow_machine  # noqa: F401 - a fixture
 from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import UsersClient
 from tests.support.nodes import nodes

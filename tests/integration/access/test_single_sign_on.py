@@ -5,28 +5,27 @@ import base64
 import json
 import threading
 import time
-from contextlib import asynccontextmanager
 
 import pytest
 from joserfc import jwk, jwt
 
-from replica.client import InvalidArgument, PermissionDenied, Unauthenticated, Unavailable, Unsupported, connect_async
+from replica.client import InvalidArgument, PermissionDenied, Unauthenticated, Unavailable
 from replica.gateways.etcd import admission
-from replica.node.availability import Condition
 from replica.node.clients import id_tokens, single_sign_on
 from replica.node.clients.oidc_claims import read_groups
 from replica.node.config.fields import OidcConfig
 from replica.rpc import Channel, Status
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.node.test_auth import secure, synod
-from tests.integration.node.test_security import client
+from tests.integration.access.single_sign_on_support import secured, settings_of, sign_in, slow_machine
+from tests.integration.node.auth_support import synod
+from tests.integration.node.security_support import client
 from tests.support.etcd_auth import UsersClient
-from tests.support.nodes import eventually, nodes, state_of
+from tests.support.nodes import eventually, state_of
 from tests.support.oidc import CLIENT_ID, oidc_provider
 
-pytestmark = pytest.mark.heavy
+__all__ = ["slow_machine"]
 
-RULES = ["staff=app", "cn={team},ou=leads={team}:maintainer"]
+pytestmark = pytest.mark.heavy
 
 
 @pytest.fixture(scope="module")
@@ -45,19 +44,8 @@ def provider(running_provider):
     return provider
 
 
-def settings_of(provider):
-    return {"issuer": provider.issuer, "client_id": CLIENT_ID, "authority": provider.ca_file}
-
-
 def verifier_of(provider, clock=time.monotonic, **changes):
     return id_tokens.IdTokenVerifier(OidcConfig(**settings_of(provider) | changes), clock)
-
-
-@pytest.fixture(autouse=True)
-def slow_machine(monkeypatch):
-    monkeypatch.setattr(id_tokens, "FETCH_TIMEOUT_S", 60.0)
-    monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60.0)
-    monkeypatch.setattr("replica.node.cluster.auth_client.WRITE_TIMEOUT_S", 60.0)
 
 
 @pytest.mark.parametrize(
@@ -135,27 +123,6 @@ def test_keys_come_only_from_the_verified_provider(provider):
         provider.metadata = metadata
         with pytest.raises(Unavailable, match=r"calls itself|does not use HTTPS"):
             verifier_of(provider).verify(token, "nonce")
-
-
-@asynccontextmanager
-async def secured(tmp_path, provider, count=1, groups=RULES, **oidc):
-    settings = {f"security__oidc__{name}": value for name, value in (settings_of(provider) | oidc).items()}
-    async with nodes(
-        tmp_path, count, etcd__enabled=True, security__oidc__groups=json.dumps(groups), **settings
-    ) as cluster:
-        await cluster.start()
-        await cluster.ready()
-        with pytest.raises(Unsupported, match=r"synod auth enable|feature level"):
-            await sign_in(cluster, "unused")
-        cluster.root_token, cluster.local_token = await secure(cluster)
-        yield cluster
-
-
-async def sign_in(cluster, id_token, access_token=""):
-    node = min(cluster.running.values(), key=lambda node: node.engine.is_leader())
-    await eventually(lambda: Condition.ISOLATED not in node.engine.availability, "contact")
-    async with connect_async(f"127.0.0.1:{node.client_port}", timeout_s=60) as store:
-        return await store.auth.login_oidc(id_token, nonce="nonce", access_token=access_token)
 
 
 async def test_a_person_signs_in_at_a_follower_and_creates_tokens_that_outlive_the_login(tmp_path, provider):

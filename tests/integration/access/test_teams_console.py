@@ -5,14 +5,12 @@ import hashlib
 import re
 from contextlib import ExitStack
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from msgspec.msgpack import encode
 
 import synod
-from replica.access.passwords import password_token
 from replica.access.teams import team_prefix
 from replica.client import connect_async
 from synod.cli import main
@@ -21,50 +19,23 @@ from synod.metadata.objects.file_registry import Registration, Release
 from synod.metadata.storage.file_paths import parse_path, prefix_tag
 from synod.metadata.tracking.connections import CONNECTIONS
 from tests.integration.access import rules
-from tests.integration.access.support import add_team, add_user, authorization, console_client, post_form
+from tests.integration.access.support import authorization, console_client, post_form
+from tests.integration.access.teams_console_support import ANN, BOB, ROOT, bearer, site
 from tests.integration.console.support import served
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.mlflow_routes import API, NATIVE, Scenario
-from tests.support.nodes import nodes
 from tests.support.s3 import BUCKET, s3_server
-from tests.unit.console.test_page_budgets import log_media
+from tests.unit.console.page_budgets_support import log_media
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.heavy
-
-ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
-
-
-@pytest.fixture
-async def site(tmp_path, monkeypatch):
-    """Ann is in the team ``vision``, and bob in ``vision-2``."""
-    root = tmp_path / "root"
-    monkeypatch.setenv("SYNOD_ARTIFACTS", str(root))
-    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
-    async with nodes(tmp_path, 1) as cluster:
-        await cluster.start()
-        await cluster.ready()
-        address = cluster.members[1][1]
-        async with connect_async(address, timeout_s=60) as store:
-            await add_user(store.auth, "root", "read", "none/")
-            await add_team(store, "vision", "ann")
-            await add_team(store, "vision-2", "bob")
-            await store.auth.enable()
-        async with (
-            connect_async(address, token=ROOT, timeout_s=60) as admin,
-            console_client(address, root, teams=True, base_path="/lab") as client,
-        ):
-            md = AsyncMetadata(admin, prefix=team_prefix("vision"))
-            yield SimpleNamespace(address=address, admin=admin, md=md, client=client, root=root)
 
 
 def enter(client, team, token):
     client.base_url = client.base_url.join(f"/lab/t/{team}" if team else "/lab")
     client.headers.update(authorization(token))
     return client
-
-
-def bearer(token):
-    return {"authorization": f"Bearer {token}"}
 
 
 async def test_a_visitor_sees_only_its_own_teams_and_stays_under_their_urls(site):

@@ -11,7 +11,7 @@ from bench.suites.config import Load, SuiteError, load_suite, parse_suite
 from bench.targets.gateway import GatewayTarget
 from bench.workloads.config import load_workload
 from replica.client import connect_async
-from tests.integration.bench.test_runs import processes_of, synod_bench
+from tests.integration.bench.runs_support import processes_of, synod_bench
 from tests.support.nodes import nodes
 
 pytestmark = pytest.mark.heavy

@@ -12,7 +12,7 @@ from bench.results import RunResult, read_results, weighted_latencies
 from bench.runs.networks import Shaper
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.synod import SynodTarget
-from tests.integration.bench.test_runs import processes_of, synod_bench
+from tests.integration.bench.runs_support import processes_of, synod_bench
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -19,12 +19,9 @@ from bench.runs.progress import ProgressDisplay, SilentProgress
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import SuiteError, parse_suite
 from bench.targets import known_targets, member_process
+from tests.integration.bench.plugin_targets_support import ROOT, SOURCE, STORE
 
 pytestmark = pytest.mark.heavy
-
-ROOT = Path(__file__).parents[3]
-SOURCE = ROOT / "tests/support/line_store.py"
-STORE = f"{SOURCE}:LineStore"
 
 
 def suite_of(target=STORE, options=None, **experiment):

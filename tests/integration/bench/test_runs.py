@@ -1,7 +1,6 @@
 """End-to-end tests of `synod bench` on real clusters, including failures and interrupts."""
 
 import asyncio
-import os
 import shutil
 import signal
 import subprocess
@@ -9,17 +8,17 @@ import sys
 import time
 from pathlib import Path
 
-import psutil
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from bench.cli import INTERRUPTED, WRONG, bench
+from bench.cli import INTERRUPTED, WRONG
 from bench.load.history import WHOLE_MAX
 from bench.results import LOG_LINES, ResultSet, read_results
 from bench.verdicts.agreement import KEYS_READ, Contents, describe_difference, read_through
 from deploy import Cluster
 from replica.client import connect
 from replica.verification import read_history
+from tests.integration.bench.runs_support import processes_of, synod_bench
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
 pytestmark = pytest.mark.heavy
@@ -71,21 +70,10 @@ PROTOCOL = replace(SOUND, create=create)
 """
 
 
-def synod_bench(*arguments: str) -> Result:
-    return CliRunner().invoke(bench, list(arguments), catch_exceptions=False)
-
-
 def short(directory: Path, *arguments: str) -> tuple[Result, ResultSet]:
     """A run of half a second."""
     brief = ("--seconds", "0.5", "--warm-up", "0.2", "--no-ceilings", "--no-report", "--into", str(directory))
     return (synod_bench("run", *brief, *arguments), read_results(directory))
-
-
-def processes_of(directory: Path) -> list[str]:
-    """Return the command lines of the processes that use ``directory``."""
-    others = (each for each in psutil.process_iter(["cmdline"]) if each.pid != os.getpid())
-    lines = (" ".join(each.info["cmdline"] or ()) for each in others)
-    return [line for line in lines if str(directory) in line]
 
 
 def test_a_run_leaves_measurements_and_a_checked_history_and_no_processes(tmp_path):

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import merged_latencies, percentile_ms, read_results
-from tests.integration.bench.test_plugin_targets import ROOT, STORE
+from tests.integration.bench.plugin_targets_support import ROOT, STORE
 from tests.support.links import relay_skip_reason, write_topology
 
 pytestmark = pytest.mark.timeout(900)

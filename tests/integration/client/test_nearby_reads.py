@@ -9,41 +9,13 @@ import pytest
 from replica.client import AsyncStore, Compacted, FutureRevision, InvalidArgument, Options, connect_async
 from replica.client.session import routing
 from replica.client.session.reads import LOCAL
-from replica.client.transport.grpc import GrpcPort
 from replica.kv.operations import Get, ListLeases, Put
 from replica.node.availability import Condition
 from replica.transport.faults import LinkFault
 from replica.wire import typed as wire
 from replica.wire.v1.admin_pb2 import SwitchProtocolRequest
+from tests.integration.client.nearby_reads_support import DistantPort
 from tests.support.nodes import WAIT_TIMEOUT_S, RequestRejected, admin, attach, eventually, nodes
-
-FAR_S = 0.04
-
-
-class DistantPort(GrpcPort):
-    """Delays the responses of all replicas but the `near` one, and withholds those of the `paused` one."""
-
-    def __init__(self, url, near):
-        super().__init__(url, Options().port_options())
-        self.near, self.paused = near, ""
-        self.read_streams = 0
-
-    async def attach(self, endpoint, hello):
-        self.read_streams += hello.follower_reads
-        return DistantStream(self, endpoint, await super().attach(endpoint, hello))
-
-
-class DistantStream:
-    def __init__(self, port, endpoint, stream):
-        self._port, self._endpoint, self._stream = port, endpoint, stream
-        self.send, self.close = stream.send, stream.close
-
-    async def receive(self):
-        frame = await self._stream.receive()
-        while self._endpoint == self._port.paused:
-            frame = await self._stream.receive()
-        await asyncio.sleep(0 if self._endpoint == self._port.near else FAR_S)
-        return frame
 
 
 def address_of(node):

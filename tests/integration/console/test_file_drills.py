@@ -15,7 +15,7 @@ import pytest
 
 from synod.metadata.storage.artifact_root import PROBE_FILE
 from tests.integration.console.support import open_chromium
-from tests.integration.deploy.test_recovery_drill import Site, fill, shell
+from tests.integration.deploy.recovery_drill_support import Site, fill, shell
 from tests.support.containers import PROJECT, namespaces_skip_reason
 from tests.support.file_exchange import exchange_files
 from tests.support.kubelet import ISOLATE

@@ -8,20 +8,13 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
+from tests.integration.console.plots_support import PLOT, drag_across_plot
 from tests.integration.console.support import BROWSER_MARKS, served
 
 pytestmark = [*BROWSER_MARKS, pytest.mark.peers]
 
-PLOT = "document.querySelector('#plots .plot')"
 OVERFLOW = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
 VISIBLE_ROWS = "document.querySelectorAll('#rows tbody tr:not([hidden])').length"
-
-
-def drag_across_plot(driver):
-    from selenium.webdriver import ActionChains
-
-    area = driver.find_element("css selector", "#plots .nsewdrag")
-    ActionChains(driver).click_and_hold(area).move_by_offset(30, 0).move_by_offset(30, 0).release().perform()
 
 
 async def test_a_sweep_is_unfolded_compared_and_zoomed(secured, browser, tmp_path):

@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError
 from deploy.commands.restore import restore_cluster
 from replica.client import Put, connect
-from synod.cli import main
+from tests.integration.deploy.backup_support import synod
 from tests.support.load import IncrementClient
 from tests.support.trainings import wait_until
 
@@ -30,13 +28,6 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield found
     finally:
         found.down(timeout_s=5.0)
-
-
-def synod(*arguments: str, status: int = 0) -> Any:
-    """Run the CLI and return its output, parsed if it is JSON."""
-    done = CliRunner().invoke(main, list(arguments))
-    assert done.exit_code == status, done.output
-    return json.loads(done.stdout) if done.stdout.startswith("{") else done.output
 
 
 def top_shows_load(endpoints: str) -> bool:

@@ -14,7 +14,7 @@ import yaml
 from cryptography import x509
 
 from replica.node.config import load_config
-from tests.integration.deploy.test_kubernetes_manifests import NAMESPACE, restricted_namespace
+from tests.integration.deploy.kubernetes_manifests_support import NAMESPACE, restricted_namespace
 from tests.support.commands import parse_command
 from tests.support.containers import PROJECT
 from tests.support.docs import DOCS, shell_blocks

@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 from tests.integration.access.support import post_form
-from tests.integration.deploy.test_kubernetes_manifests import create_volumes, restricted_namespace
+from tests.integration.deploy.kubernetes_manifests_support import create_volumes, restricted_namespace
 from tests.support import kubelet, kubernetes
 from tests.support.docs import DOCS, shell_blocks
 from tests.support.helm import Shell, needs_helm, restricted_everywhere

@@ -5,38 +5,20 @@ from __future__ import annotations
 import json
 import socket
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.configuration.layout import save
 from replica.client import connect
-from synod.cli import main
+from tests.integration.deploy.commands_support import done, folder, synod
 from tests.support.trainings import wait_until
 
+__all__ = ["folder"]
+
 pytestmark = pytest.mark.heavy
-
-
-def synod(*arguments: str) -> Result:
-    return CliRunner().invoke(main, arguments, prog_name="synod")
-
-
-def done(*arguments: str) -> str:
-    result = synod(*arguments)
-    assert result.exit_code == 0, result.output
-    return result.output
-
-
-@pytest.fixture
-def folder(tmp_path: Path) -> Iterator[str]:
-    path = tmp_path / "cluster"
-    yield str(path)
-    if Cluster.exists(path):
-        Cluster.open(path).down(timeout_s=5.0)
 
 
 @pytest.mark.timeout(300)

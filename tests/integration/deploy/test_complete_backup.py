@@ -33,11 +33,11 @@ from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
 from tests.support.restores import restorable_store
 from tests.support.traces import read_traces
+from tests.unit.metadata.maintenance.backup_support import upload
+from tests.unit.metadata.maintenance.saved_views_support import save, views
 from tests.unit.metadata.maintenance.support import NOTES, content_of, files_in, train
-from tests.unit.metadata.maintenance.test_backup import upload
-from tests.unit.metadata.maintenance.test_saved_views import save, views
 
-from .test_restore import synod
+from .restore_support import synod
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from tests.support.traces import TraceClient, span, trace_id
 from tests.support.trainings import PRELUDE, TIMEOUT_S, Training, wait_until
 from tests.unit.metadata.maintenance.support import content_of
 
-from .test_recovery_drill import PAGE, shell
+from .recovery_drill_support import PAGE, shell
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(900)]
 

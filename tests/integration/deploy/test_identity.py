@@ -15,11 +15,11 @@ from deploy import Cluster
 from deploy.commands.restore import restore_cluster
 from replica.client import Compacted, Store, connect
 from replica.kv.history_origin import REVISION_GAP
-from tests.faults.test_kill import digests_at_one_position
+from tests.faults.kill_support import digests_at_one_position
 from tests.support import idle_client
 from tests.support.releases import environment_of, released_sources
 
-from .test_backup import synod
+from .backup_support import synod
 
 pytestmark = pytest.mark.heavy
 

@@ -9,7 +9,7 @@ import pytest
 from deploy import Cluster
 from tests.support.marks import slow
 
-from .test_keyed_members import Load, folder
+from .keyed_members_support import Load, folder
 
 __all__ = ["folder"]
 

@@ -12,7 +12,7 @@ from replica.client import TooLarge, connect, connect_async
 from replica.consensus.registry import available, find_protocol
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
-from .test_backup import synod
+from .backup_support import synod
 
 pytestmark = pytest.mark.heavy
 

@@ -11,8 +11,8 @@ from deploy import health
 from deploy.security.certificates import CertificateAuthority
 from replica.node.availability import Condition
 from synod.cli import main
-from tests.integration.node.test_conformance import http_get
-from tests.integration.node.test_security import listener
+from tests.integration.node.conformance_support import http_get
+from tests.integration.node.security_support import listener
 from tests.support.containers import PROJECT
 from tests.support.nodes import eventually, nodes
 

@@ -11,7 +11,7 @@ import pytest
 
 from deploy import Cluster, ClusterError
 from deploy.drivers import find_driver, relay_control
-from tests.integration.deploy.test_drivers import SLOW_ELECTIONS, survives, synod
+from tests.integration.deploy.drivers_support import SLOW_ELECTIONS, survives, synod
 from tests.support.containers import engine
 from tests.support.links import relay_skip_reason, socket_in, write_topology
 from tests.support.marks import slow

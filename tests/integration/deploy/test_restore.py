@@ -5,7 +5,6 @@ import os
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from deploy import Cluster
 from deploy.administration import admin
@@ -20,18 +19,12 @@ from replica.node.clients.access import hash_token
 from replica.node.seeding import Seed
 from replica.storage.data_directory import read_identity
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupWriter, write_backup
-from synod.cli import main
 from synod.metadata.tracking.local import LocalPort
+from tests.integration.deploy.restore_support import synod
 from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
 
 ITEM = KeyValue(b"key", b"value", 1, 1, 1)
-
-
-def synod(command, status=0, **options):
-    result = CliRunner().invoke(main, command, catch_exceptions=False, **options)
-    assert result.exit_code == status, result.output
-    return result
 
 
 @pytest.fixture(autouse=True)

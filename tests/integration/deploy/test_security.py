@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from deploy import Cluster
-from tests.integration.deploy.test_commands import done, folder, synod
+from tests.integration.deploy.commands_support import done, folder, synod
 from tests.support.trainings import wait_until
 
 pytest.importorskip("cryptography")

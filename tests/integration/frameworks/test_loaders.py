@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.docs import DOCS
 
-from .test_trainers import HERE, LAUNCHER, PYTHON, VARIABLES
+from .trainers_support import HERE, LAUNCHER, PYTHON, VARIABLES
 
 
 @pytest.mark.peers

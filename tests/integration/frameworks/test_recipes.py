@@ -10,9 +10,9 @@ import pytest
 
 import synod
 from tests.support.docs import DOCS
-from tests.unit.metadata.tracking.test_requeue import local_store  # noqa: F401 - a fixture
+from tests.unit.metadata.tracking.requeue_support import local_store  # noqa: F401 - a fixture
 
-from .test_trainers import LAUNCHER, PYTHON, VARIABLES
+from .trainers_support import LAUNCHER, PYTHON, VARIABLES
 
 pytestmark = [
     pytest.mark.peers,

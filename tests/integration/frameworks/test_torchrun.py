@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.integration.frameworks.test_trainers import HERE, LAUNCHER, PYTHON, VARIABLES, cluster, node  # noqa: F401 - fixtures
+from tests.integration.frameworks.trainers_support import HERE, LAUNCHER, PYTHON, VARIABLES, cluster, node  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

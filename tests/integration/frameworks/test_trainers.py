@@ -4,33 +4,23 @@ import json
 import os
 import signal
 import subprocess
-import sysconfig
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import synod
-from deploy import Cluster
-from tests.support.peers import PEERS_DIRECTORY
-from tests.support.trainings import Workstation, wait_until
+from tests.integration.frameworks.trainers_support import HERE, LAUNCHER, PYTHON, VARIABLES, cluster, node
+from tests.support.trainings import wait_until
 
-PYTHON = PEERS_DIRECTORY / "pytorch/bin/python"
-HERE = Path(__file__).parent
+__all__ = ["cluster", "node"]
+
 
 pytestmark = [
     pytest.mark.peers,
     pytest.mark.timeout(900),
     pytest.mark.skipif(not PYTHON.exists(), reason="needs the peer pytorch: make peers"),
 ]
-
-# The peer's own packages come first, and this environment supplies Synod's dependencies.
-LAUNCHER = f"""
-import runpy, site, sys
-site.addsitedir({sysconfig.get_path("purelib")!r})
-runpy.run_path(sys.argv.pop(1), run_name="__main__")
-"""
-VARIABLES = {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo", "HF_HUB_OFFLINE": "1", "PYTHONDONTWRITEBYTECODE": ""}
 
 
 class Scheduler:
@@ -91,23 +81,6 @@ def _exists(pid):
         os.kill(pid, 0)
         return True
     return False
-
-
-@pytest.fixture
-def cluster(tmp_path):
-    made = Cluster.create(tmp_path / "cluster", replicas=1, base_port=0)
-    try:
-        made.up()
-        yield made
-    finally:
-        made.down(timeout_s=5.0)
-
-
-@pytest.fixture
-def node(tmp_path, cluster):
-    made = Workstation(tmp_path, ",".join(cluster.endpoints))
-    yield made
-    made.close()
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from replica.client import connect_async
 from replica.kv.features import LEVEL_5, LEVEL_7, SUPPORTED_LEVEL
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.integration.gateways.against_etcd_support import needs_etcd
 from tests.support.etcd import (
     LAST,
     call,
@@ -42,7 +43,6 @@ REPORTED_VERSION = (3, 5, 16)
 LATER_ETCD = etcd_version() > REPORTED_VERSION
 LATER_CHECKS = ["[+]non_learner ok"] if LATER_ETCD else []
 
-needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd: run `make peers`")
 needs_reference = pytest.mark.skipif(
     etcd_version() < REPORTED_VERSION, reason="needs etcd 3.5.16 or later: run `make peers`"
 )

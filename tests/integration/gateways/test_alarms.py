@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from replica.rpc import Channel, RpcError
+from replica.rpc import RpcError
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import call
+from tests.integration.gateways.alarms_support import alarm, call_at
 from tests.support.nodes import eventually, nodes
 
 pytestmark = pytest.mark.heavy
@@ -25,16 +25,6 @@ async def cluster(tmp_path):
         await made.start()
         await made.ready()
         yield made
-
-
-async def call_at(address, *arguments):
-    async with Channel(address) as channel:
-        return await call(channel, *arguments)
-
-
-async def alarm(address, action, member=0, kind="NOSPACE"):
-    request = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
-    return [each.memberID for each in (await call_at(address, "Maintenance/Alarm", request, pb.AlarmResponse)).alarms]
 
 
 async def test_an_alarm_survives_a_restart_and_blocks_new_data_until_it_is_disarmed(cluster):

@@ -17,7 +17,7 @@ from tests.support.etcd import StreamClient, call
 from tests.support.etcd_auth import READWRITE, UsersClient
 from tests.support.nodes import RequestRejected, admin, attach, eventually, nodes
 
-from .test_watches import put, watch
+from .watches_support import put, watch
 
 NEEDS_LEADER = {"metadata": (admission.REQUIRE_LEADER,)}
 

@@ -12,8 +12,9 @@ from replica.rpc import Channel, Status, TlsFiles
 from replica.transport.links import PeerLink
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.node.test_membership import change
-from tests.integration.node.test_security import client_tls, start
+from tests.integration.gateways.forwarding_support import QueueReceiver
+from tests.integration.node.membership_support import change
+from tests.integration.node.security_support import client_tls, start
 from tests.support.etcd import call
 from tests.support.nodes import nodes
 
@@ -75,18 +76,6 @@ async def test_a_removed_replica_loses_its_open_streams(tmp_path):
             while isinstance(end := await received.get(), bytes):
                 pass
             assert end is Status.PERMISSION_DENIED
-
-
-class QueueReceiver:
-    """Puts a stream's messages and its final status into a queue."""
-
-    def __init__(self, received):
-        self.message = received.put_nowait
-
-    def half_closed(self): ...
-    def writable(self): ...
-    def ended(self, status, _details, _trailers, /):
-        self.message(status)
 
 
 async def test_a_follower_is_paced_only_until_it_serves_reads(tmp_path, monkeypatch):

@@ -19,13 +19,11 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import election_pb2 as elections
 from replica.wire.etcd import lock_pb2 as locks
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.integration.gateways.gateway_support import ALONE, get, put
 from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import eventually, nodes, shared_nodes
 
 pytestmark = pytest.mark.heavy
-
-ALONE = {"protocol__name": "null", "etcd__enabled": True}
-"""One replica is enough to test the semantics of a call."""
 
 
 @pytest.fixture
@@ -48,14 +46,6 @@ def shared_endpoint(tmp_path_factory):
 async def channel(endpoint):
     async with Channel(endpoint) as opened:
         yield opened
-
-
-async def put(channel, key, value=b"", **fields):
-    return await call(channel, "KV/Put", pb.PutRequest(key=key, value=value, **fields), pb.PutResponse)
-
-
-async def get(channel, key, **fields):
-    return await call(channel, "KV/Range", pb.RangeRequest(key=key, **fields), pb.RangeResponse)
 
 
 async def test_any_replica_accepts_writes_and_reads_those_of_the_others(tmp_path):

@@ -11,8 +11,8 @@ import pytest
 from deploy import Cluster
 from deploy.administration import admin
 from replica.rpc import Channel, RpcError, Status
-from tests.integration.gateways.test_gateway import get
-from tests.integration.gateways.test_single_key import swap
+from tests.integration.gateways.gateway_support import get
+from tests.integration.gateways.single_key_support import swap
 from tests.support.nodes import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

@@ -6,7 +6,7 @@ import pytest
 
 from replica.rpc import Channel, RpcError
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.gateways.test_forwarding import QueueReceiver
+from tests.integration.gateways.forwarding_support import QueueReceiver
 from tests.support.etcd import call
 from tests.support.nodes import nodes
 

@@ -9,8 +9,9 @@ from replica.gateways.etcd.kv import KVService
 from replica.rpc import Channel, RpcError
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.gateways.test_against_etcd import needs_etcd
-from tests.integration.gateways.test_gateway import ALONE, get, put
+from tests.integration.gateways.against_etcd_support import needs_etcd
+from tests.integration.gateways.gateway_support import ALONE, get, put
+from tests.integration.gateways.single_key_support import swap
 from tests.support.etcd import SingleKeyRequests, call, first_difference, running_etcd
 from tests.support.nodes import eventually, nodes
 
@@ -25,21 +26,6 @@ async def cluster(tmp_path, request):
 
 def channel_to(replica):
     return Channel(f"127.0.0.1:{replica.client_port}")
-
-
-async def swap(channel, key, revision, value, **options):
-    """Kubernetes' update; with the value None, its delete."""
-    write = (
-        pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-        if value is None
-        else pb.RequestOp(request_put=pb.PutRequest(key=key, value=value))
-    )
-    request = pb.TxnRequest(
-        compare=[pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=revision)],
-        success=[write],
-        failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key))],
-    )
-    return await call(channel, "KV/Txn", request, pb.TxnResponse, **options)
 
 
 @pytest.mark.peers

@@ -10,6 +10,7 @@ from replica.client.errors import Compacted
 from replica.gateways.etcd import watch as service
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.integration.gateways.watches_support import put, watch
 from tests.support.etcd import RESPONSE_BYTES_MAX, StreamClient, call
 from tests.support.nodes import eventually, nodes, state_of
 
@@ -28,19 +29,6 @@ async def cluster(tmp_path):
 async def channel(cluster):
     async with Channel(cluster.members[1][1], message_bytes_max=RESPONSE_BYTES_MAX) as opened:
         yield opened
-
-
-async def put(channel, key, value=b"", **fields):
-    return (
-        await call(channel, "KV/Put", pb.PutRequest(key=key, value=value, **fields), pb.PutResponse)
-    ).header.revision
-
-
-async def watch(channel, **fields):
-    watching = StreamClient(channel)
-    watching.ask(create_request=pb.WatchCreateRequest(**fields))
-    assert (await watching.next()).created
-    return watching
 
 
 async def compact(cluster, channel, revision):

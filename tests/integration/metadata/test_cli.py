@@ -18,7 +18,7 @@ from synod.metadata import Metadata, Point
 from synod.metadata.lifecycle.trash import set_experiment_deleted
 from synod.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
 from tests.support.replica_process import replica_process
-from tests.unit.metadata.transfer.test_mlflow import database as mlflow_database
+from tests.unit.metadata.transfer.mlflow_sources import database as mlflow_database
 
 Run = Callable[..., Any]
 

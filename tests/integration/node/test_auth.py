@@ -1,31 +1,26 @@
 """Tests of replicated users, roles and tokens on running replicas."""
 
 import asyncio
-import contextlib
 import json
-import shlex
 from unittest.mock import Mock
 
 import grpc
 import msgspec
 import pytest
-from click.testing import CliRunner
 
 from deploy.security.certificates import CertificateAuthority
 from replica.access.passwords import password_token
-from replica.client import MaybeCommitted, PermissionDenied, Unauthenticated, Unsupported, connect_async
+from replica.client import PermissionDenied, Unauthenticated, Unsupported, connect_async
 from replica.kv import operations as kv
 from replica.kv.auth.records import Proof, Token
-from replica.kv.features import LEVEL_3
 from replica.node.availability import Condition
 from replica.node.clients import access
 from replica.node.maintenance import housekeeping
 from replica.node.telemetry.health_state import Check
-from replica.transport import LinkFault
 from replica.wire import typed as wire
-from synod.cli import main
-from tests.integration.node.test_security import client, client_tls, start
-from tests.integration.node.test_stream_forwarding import behind_nat, follower_address, write_tokens
+from tests.integration.node.auth_support import partition, ready, secure, single, synod
+from tests.integration.node.security_support import client, client_tls, start
+from tests.integration.node.stream_forwarding_support import behind_nat, follower_address, write_tokens
 from tests.support.nodes import RawSession, RequestRejected, admin, attach, eventually, free_addresses, nodes, state_of
 
 pytestmark = pytest.mark.heavy
@@ -35,33 +30,6 @@ DENIED = wire.Code.PERMISSION_DENIED
 
 def bearer(token):
     return (("authorization", f"Bearer {token}"),)
-
-
-async def ready(cluster):
-    await cluster.ready()
-    await eventually(lambda: all(node.engine.features.level >= LEVEL_3 for node in cluster.running.values()), "level 3")
-
-
-async def secure(cluster, password=None, **options):
-    """Enable authentication. Return tokens of root, and of ada, who may read and write app/."""
-    await ready(cluster)
-    async with client(cluster, **options) as store:
-        auth = store.auth
-        await asyncio.gather(auth.add_user("root"), auth.add_user("ada", password), auth.add_role("app"))
-        await asyncio.gather(auth.grant_role("root", "root"), auth.grant_role("ada", "app"))
-        await auth.grant_permission("app", "readwrite", prefix="app/")
-        tokens = [await auth.create_token(f"{name}'s", user=name) for name in ("root", "ada")]
-        with contextlib.suppress(MaybeCommitted):  # an anonymous retry, after a stall, is denied
-            await auth.enable()
-    await eventually(lambda: all(state_of(node).auth.enabled for node in cluster.running.values()), "auth everywhere")
-    return tokens
-
-
-def partition(cluster, node, *, blocked=True):
-    """Cut a replica off from the others, or heal all links."""
-    for other in cluster.running.values():
-        peers = set(cluster.running) - {node.config.replica} if other is node else {node.config.replica}
-        other.links.transport.set_faults(dict.fromkeys(peers, LinkFault(blocked=True)) if blocked else {}, heal=True)
 
 
 def majority_client(cluster, node, token):
@@ -237,14 +205,6 @@ async def test_the_rights_survive_a_protocol_switch_and_reach_a_member_without_a
         await cluster.converge()
 
 
-@contextlib.asynccontextmanager
-async def single(tmp_path, **settings):
-    async with nodes(tmp_path, 1, **settings) as cluster:
-        await cluster.start()
-        await ready(cluster)
-        yield cluster, cluster.running[1]
-
-
 async def test_enabling_ends_anonymous_streams_and_denials_are_audited_without_secrets(tmp_path):
     async with single(tmp_path) as (cluster, node), await attach(node) as anonymous:
         log = node.engine.log = Mock()
@@ -356,14 +316,6 @@ async def test_an_embedded_store_keeps_full_access(tmp_path):
     async with connect_async(f"file:{tmp_path / 'store'}") as store:
         assert (await store.put("after", "it")).revision == 2
         assert (await store.auth.status()).enabled
-
-
-async def synod(endpoints, line, stdin=None, *, status=0, **variables):
-    """Run a command with the given ``SYNOD_*`` variables. Return its output, or its errors if it must fail."""
-    environment = {f"SYNOD_{name.upper()}": value for name, value in {"endpoints": endpoints, **variables}.items()}
-    result = await asyncio.to_thread(CliRunner().invoke, main, [*shlex.split(line), "--timeout=30"], stdin, environment)
-    assert result.exit_code == status, (result.output, result.exception)
-    return result.stderr if status else result.stdout.strip()
 
 
 async def test_the_commands_secure_a_cluster_and_a_token_file_is_the_way_back_in(tmp_path):

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from click.testing import CliRunner, Result
 
 from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_embedded, restore_replica
@@ -25,9 +24,9 @@ from replica.rpc import RpcError
 from replica.storage.data_directory import read_identity
 from replica.storage.snapshots.backup import BackupHeader, BackupReader, write_backup
 from replica.wire import typed as wire
-from synod.cli import main
+from tests.integration.node.backup_support import DATA, contents, start_with_data, synod, url_of
 from tests.support.marks import slow
-from tests.support.nodes import Nodes, admin, eventually, failure_of, free_addresses, nodes, state_of
+from tests.support.nodes import admin, eventually, failure_of, free_addresses, nodes, state_of
 
 pytestmark = pytest.mark.heavy
 
@@ -39,35 +38,10 @@ PROTOCOLS = [
     for name in NAMES
 ]
 LONG_KEY = b"long" * 200
-DATA = {b"key %d" % number: b"value %d" % number for number in range(5)}
-
-
-async def synod(*words: object, status: int = 0) -> Result:
-    result = await asyncio.to_thread(CliRunner().invoke, main, list(map(str, words)), catch_exceptions=False)
-    assert result.exit_code == status, result.output
-    return result
-
-
-def url_of(cluster: Nodes) -> str:
-    return ",".join(cluster.members[replica][1] for replica in cluster.running)
-
-
-def contents(file: Path) -> dict[bytes, bytes]:
-    with BackupReader(file) as reader:
-        return {item.key: item.value for item in reader.items()}
 
 
 def files_in(directory: Path) -> dict[Path, tuple[int, int]]:
     return {path: (path.stat().st_mtime_ns, path.stat().st_size) for path in directory.rglob("*")}
-
-
-async def start_with_data(cluster: Nodes, **options) -> None:
-    await cluster.start()
-    await cluster.ready()
-    async with connect_async(url_of(cluster), timeout_s=30, **options) as store:
-        for key, value in {**DATA, b"deleted": b"x"}.items():
-            await store.put(key, value)
-        await store.delete(b"deleted")
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -4,8 +4,6 @@ The checks of one protocol share a cluster.
 """
 
 import asyncio
-import urllib.error
-import urllib.request
 
 import pytest
 
@@ -16,8 +14,8 @@ from replica.kv import operations as kv
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import RpcError
 from replica.wire import typed as wire
-from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.gateways.test_alarms import alarm, call_at
+from tests.integration.gateways.alarms_support import alarm
+from tests.integration.node.conformance_support import etcd, http_get
 from tests.support.nodes import LONG_ELECTION_TIMEOUTS, WAIT_TIMEOUT_S, admin, eventually, nodes, state_of
 
 pytestmark = pytest.mark.heavy
@@ -30,22 +28,6 @@ async def until(probe):
     async with asyncio.timeout(WAIT_TIMEOUT_S):
         while not await probe():  # noqa: ASYNC110 - the state is behind an RPC
             await asyncio.sleep(0.05)
-
-
-def http_get(address, path):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        response = opener.open(f"http://{address}{path}", timeout=WAIT_TIMEOUT_S)
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        return response.status, response.read().decode()
-
-
-async def etcd(node, method, **fields):
-    name = method.partition("/")[2]
-    request = getattr(pb, f"{name}Request")(**fields)
-    return await call_at(node.config.listen.client, method, request, getattr(pb, f"{name}Response"))
 
 
 async def metrics_of(node):

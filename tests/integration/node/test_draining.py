@@ -10,7 +10,7 @@ from replica.client import connect_async
 from replica.consensus.leader.check_quorum import QuorumMonitor
 from replica.node.availability import Condition
 from replica.node.maintenance import housekeeping
-from tests.integration.node.test_auth import secure
+from tests.integration.node.auth_support import secure
 from tests.support.nodes import RequestRejected, attach, eventually, nodes
 
 pytestmark = pytest.mark.heavy

@@ -10,7 +10,7 @@ import pytest
 from replica.client import connect_async
 from tests.support.nodes import Nodes, eventually, nodes
 
-from .test_per_key_protocols import converge, ready, state, urls
+from .per_key_protocols_support import converge, ready, state, urls
 
 pytestmark = pytest.mark.heavy
 

@@ -7,21 +7,10 @@ import pytest
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from synod.cli.status import features
+from tests.integration.node.feature_level_support import levels, start_as_old
 from tests.support.nodes import eventually, nodes, state_of
-from tests.support.releases import imitate_release
 
 pytestmark = pytest.mark.heavy
-
-
-async def start_as_old(cluster, number, level=1):
-    with pytest.MonkeyPatch.context() as patch:
-        imitate_release(patch, level)
-        await cluster.start(number)
-    return cluster.running[number]
-
-
-def levels(cluster):
-    return {node.engine.features.level for node in cluster.running.values()}
 
 
 @pytest.mark.parametrize(("url", "level"), [("memory:", SUPPORTED_LEVEL), ("file:{}/data", 3)])

@@ -17,8 +17,8 @@ from replica.client import connect_async
 from replica.node.availability import Condition
 from synod.cli import main
 from synod.console.pages.cluster import problems
-from tests.integration.node.test_conformance import etcd, http_get
-from tests.integration.node.test_security import HOSTS, client, listener
+from tests.integration.node.conformance_support import etcd, http_get
+from tests.integration.node.security_support import HOSTS, client, listener
 from tests.support.certificates import redate
 from tests.support.nodes import eventually, nodes
 

@@ -14,8 +14,8 @@ from replica.storage.snapshots.backup import BackupReader
 from synod.complete_backup.snapshots import CompleteBackups
 from tests.support.nodes import nodes
 
-from .test_auth import partition, ready
-from .test_backup import DATA, start_with_data, synod, url_of
+from .auth_support import partition, ready
+from .backup_support import DATA, start_with_data, synod, url_of
 
 pytestmark = pytest.mark.heavy
 

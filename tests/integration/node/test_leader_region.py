@@ -9,16 +9,11 @@ from click.testing import CliRunner
 from deploy import Cluster
 from replica.kv.features import LEVEL_2
 from synod.cli import main
+from tests.integration.node.leader_region_support import synod
 from tests.support.nodes import nodes
 from tests.support.releases import imitate_release
 
 pytestmark = pytest.mark.heavy
-
-
-def synod(*arguments, succeeds=True):
-    result = CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False)
-    assert (result.exit_code == 0) == succeeds, result.output
-    return result.output
 
 
 @pytest.mark.parametrize(

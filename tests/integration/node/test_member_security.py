@@ -13,7 +13,7 @@ from synod.cli.serve import read_config, serve
 from tests.support.marks import slow
 from tests.support.nodes import eventually, free_addresses, nodes, quiet_logger
 
-from .test_backup import synod, url_of
+from .backup_support import synod, url_of
 
 pytestmark = pytest.mark.heavy
 

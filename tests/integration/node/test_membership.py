@@ -9,31 +9,15 @@ import grpc.aio
 import pytest
 
 from replica.node.administration import reconfiguration
-from replica.node.replica import Replica
 from replica.transport import LinkRefused, RefusalCode
 from replica.wire import typed as wire
+from tests.integration.node.membership_support import assert_rejected, change
 from tests.support.nodes import attach, eventually, free_addresses, nodes
 
 pytestmark = pytest.mark.heavy
 
 STABLE_LEADER = "election_timeout_min_s=4.0,election_timeout_max_s=6.0"
 """Election timeouts that keep the leader in place throughout a learner's catch-up on a busy machine."""
-
-
-async def change(node: Replica, **request: Any) -> wire.ReplaceMemberReply:
-    """Send a reconfiguration request to ``node``."""
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{node.client_port}") as channel:
-        return await wire.admin_stub(channel).ReplaceMember(wire.ReplaceMemberRequest(**request))
-
-
-async def assert_rejected(node: Replica, code: grpc.StatusCode, what: str, **request: Any) -> None:
-    """Assert that the change is definitely rejected and the configuration is unchanged."""
-    before = node.engine.driver.configuration
-    with pytest.raises(grpc.aio.AioRpcError, match=what) as refusal:
-        await change(node, **request)
-    assert refusal.value.code() is code
-    assert "nothing was changed" in (refusal.value.details() or "")
-    assert node.engine.driver.configuration == before
 
 
 async def test_the_last_member_cannot_be_removed(tmp_path: Path) -> None:

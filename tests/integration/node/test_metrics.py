@@ -10,16 +10,10 @@ import structlog
 from structlog.testing import CapturingLogger
 
 from replica.node.replica import Replica
-from replica.node.telemetry.catalog import metric_catalog
+from tests.integration.node.metrics_support import documented
 from tests.support.nodes import eventually, free_addresses, nodes
 
 pytestmark = pytest.mark.heavy
-
-
-def documented() -> dict[str, tuple[str, str]]:
-    """Return the type and help text of each fixed ``synod_`` metric in the catalog."""
-    own = (each for each in metric_catalog() if each.name.startswith("synod_") and each.name != "synod_protocol_NAME")
-    return {each.name: (each.type, each.help) for each in own}
 
 
 async def test_the_catalog_lists_exactly_the_exposed_metrics(tmp_path: Path) -> None:

@@ -2,8 +2,6 @@
 
 import asyncio
 import sys
-from collections.abc import Callable
-from typing import Any
 
 import grpc.aio
 import pytest
@@ -13,10 +11,10 @@ from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unsupported
 from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort
-from replica.kv.objects import ObjectMachine
 from replica.kv.operations import VALUE_BYTES_MAX, Add, Delete, KeyValue, Put, Transaction, Written
 from replica.wire import typed as wire
-from tests.support.nodes import WAIT_TIMEOUT_S, Nodes, RequestRejected, admin, attach, eventually, nodes
+from tests.integration.node.per_key_protocols_support import converge, ready, urls, value
+from tests.support.nodes import WAIT_TIMEOUT_S, RequestRejected, admin, attach, nodes
 from tests.support.packages import install
 
 pytestmark = pytest.mark.heavy
@@ -32,31 +30,6 @@ def partitioned(tmp_path, monkeypatch):
     sys.modules.pop("partitioned", None)
 
 
-def urls(cluster: Nodes, *replicas: int) -> str:
-    return ",".join(cluster.members[each][1] for each in replicas or cluster.members)
-
-
-def state(cluster: Nodes, replica: int) -> ObjectMachine:
-    machine = cluster.running[replica].engine.state.machine
-    assert isinstance(machine, ObjectMachine)
-    return machine
-
-
-async def ready(cluster: Nodes) -> None:
-    for node in list(cluster.running.values()):
-        await eventually(_is_ready(node), "a ready replica")
-
-
-def _is_ready(node: Any) -> Callable[[], bool]:
-    # A replica issues no session ids until both peers admit it, and the test may stop one of them next.
-    return lambda: node.engine.started and node.engine.driver.voting and node.engine.driver.status().accepting
-
-
-async def value(store: AsyncStore, key: str) -> bytes | None:
-    item = await store.get(key)
-    return None if item is None else item.value
-
-
 async def read_all(store: AsyncStore) -> list[KeyValue]:
     return [item async for item in store.range(prefix="")]
 
@@ -65,19 +38,6 @@ async def overwrite(store: AsyncStore) -> None:
     async with store.txn() as transaction:
         await transaction.get("a")
         transaction.put("a", b"1")
-
-
-async def converge(cluster: Nodes) -> str:
-    """Wait until all replicas have the same state, and return its digest."""
-
-    digests: list[Any] = []
-
-    def equal() -> bool:
-        digests[:] = [state(cluster, each).digest() for each in cluster.running]
-        return len({(each.standing, each.digest) for each in digests}) == 1
-
-    await eventually(equal, "equal states")
-    return str(digests[0].digest)
 
 
 async def test_a_protocol_from_another_package_serves_clients_on_any_replica(tmp_path, partitioned):

@@ -1,7 +1,7 @@
 """Protocol switches of in-process replicas: what carries on, what is refused, and replicas that missed a switch."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 import replica.node.peers.protocols
 from deploy.administration.members import ChangeRejected, Members
-from replica.client import Unsupported, connect_async
+from replica.client import Unsupported
 from replica.consensus.registry import BUILT_IN, available, find_protocol
 from replica.node.errors import BadDataDirectory
 from replica.rpc import Channel
@@ -18,7 +18,8 @@ from replica.storage.quorum_loss import force_new_cluster
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from synod.cli import main
-from tests.integration.node.test_feature_level import start_as_old
+from tests.integration.node.feature_level_support import start_as_old
+from tests.integration.node.protocol_switch_support import all_run, all_voting, connect, endpoints, started, switch
 from tests.support.etcd import call
 from tests.support.nodes import admin, attach, eventually, free_addresses, nodes
 
@@ -28,43 +29,12 @@ NO_ELECTIONS = {"election_timeout_min_s": 50.0, "election_timeout_max_s": 60.0}
 """Longer than any test waits, so an epoch with these options has a leader only if one campaigns at once."""
 
 
-def endpoints(cluster):
-    return [cluster.members[each][1] for each in cluster.running]
-
-
-def connect(cluster, **options):
-    return connect_async(",".join(endpoints(cluster)), timeout_s=30, **options)
-
-
-async def switch(cluster, name, options=None, **how):
-    return await asyncio.to_thread(Members(endpoints(cluster)).switch_protocol, name, options, **how)
-
-
 async def refusal(cluster, name, options=None):
     epochs = {node.engine.driver.epoch for node in cluster.running.values()}
     with pytest.raises(ChangeRejected, match="nothing was changed") as refused:
         await switch(cluster, name, options)
     assert {node.engine.driver.epoch for node in cluster.running.values()} == epochs
     return str(refused.value)
-
-
-async def all_run(cluster, name):
-    drivers = [node.engine.driver for node in cluster.running.values()]
-    await eventually(lambda: all(each.configuration.protocol == name for each in drivers), f"all run {name}")
-
-
-@asynccontextmanager
-async def started(tmp_path, count=3, **settings):
-    async with nodes(tmp_path, count, **settings) as cluster:
-        await cluster.start()
-        await cluster.ready()
-        await all_voting(cluster)
-        yield cluster
-
-
-async def all_voting(cluster):
-    engines = [node.engine for node in cluster.running.values()]
-    await eventually(lambda: all(each.driver.voting and each.features.level >= 2 for each in engines), "all vote")
 
 
 async def test_a_client_carries_on_through_every_protocol_and_no_election_timeout_passes(tmp_path):

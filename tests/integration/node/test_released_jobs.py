@@ -24,7 +24,7 @@ from tests.formats.releases.__main__ import (
     post_to_mlflow,
     run_command,
 )
-from tests.integration.node.test_released_samples import empty_cache, extract  # noqa: F401 - a fixture
+from tests.integration.node.released_samples_support import empty_cache, extract  # noqa: F401 - a fixture
 from tests.support.nodes import nodes
 from tests.support.traces import TraceClient
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import shutil
-import tarfile
 from pathlib import Path
 
 import fsspec
@@ -11,7 +10,6 @@ import pytest
 
 import synod
 from replica.node.startup import format_data_directory
-from synod.datasets.content.cache import CACHE_VARIABLE
 from synod.metadata.backup.repository import VERSION as BACKUP_VERSION
 from tests.formats import releases
 from tests.formats.releases.__main__ import (
@@ -26,18 +24,16 @@ from tests.formats.releases.__main__ import (
     mlflow_api,
     run_command,
 )
+from tests.integration.node.released_samples_support import empty_cache, extract
 from tests.support.nodes import nodes
+
+__all__ = ["empty_cache"]
 
 pytestmark = pytest.mark.heavy
 
 ARCHIVES = sorted(Path(releases.__file__).parent.glob("*/*.tar.xz"))
 FILES = [path for path in ARCHIVES if path.name == "files.tar.xz"]
 CLUSTERS = [path for path in ARCHIVES if path.name.removesuffix(".tar.xz") in PROTOCOLS]
-
-
-def extract(archive, directory):
-    with tarfile.open(archive) as packed:
-        packed.extractall(directory, filter="data")
 
 
 @pytest.fixture(scope="module", params=FILES, ids=lambda path: path.parent.name)
@@ -48,11 +44,6 @@ def sample(request, tmp_path_factory):
     memory.put(str(directory / "artifacts"), ARTIFACTS, recursive=True)
     yield directory
     memory.rm(ARTIFACTS, recursive=True)
-
-
-@pytest.fixture(autouse=True)
-def empty_cache(tmp_path, monkeypatch):
-    monkeypatch.setenv(CACHE_VARIABLE, str(tmp_path / "cache"))
 
 
 def check_run(url, name, downloads):

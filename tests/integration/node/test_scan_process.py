@@ -27,7 +27,7 @@ from tests.support import scan_jobs
 from tests.support.etcd import call
 from tests.support.nodes import admin, eventually, free_addresses, nodes, state_of
 
-from .test_backup import contents, synod, url_of
+from .backup_support import contents, synod, url_of
 
 
 @pytest.fixture

@@ -11,47 +11,15 @@ from typing import Any
 import pytest
 
 from deploy.administration import admin
-from deploy.security.certificates import CertificateAuthority, CertificateFiles
-from replica.client import AsyncStore, MaybeCommitted, PermissionDenied, SynodError, Unauthenticated, connect_async
+from deploy.security.certificates import CertificateAuthority
+from replica.client import AsyncStore, MaybeCommitted, PermissionDenied, SynodError, Unauthenticated
 from replica.node.clients.access import hash_token
 from replica.node.errors import BadSecurity
 from replica.wire.v1 import admin_pb2
-from tests.support.nodes import Nodes, eventually, nodes
+from tests.integration.node.security_support import HOSTS, client, client_tls, listener, start
+from tests.support.nodes import eventually, nodes
 
 pytestmark = pytest.mark.heavy
-
-HOSTS = ["127.0.0.1", "localhost"]
-
-
-def listener(name: str, files: CertificateFiles) -> dict[str, str]:
-    """Return the TLS settings of one listener."""
-    return {
-        f"security.{name}.certificate": str(files.certificate),
-        f"security.{name}.key": str(files.key),
-        f"security.{name}.authority": str(files.authority),
-    }
-
-
-def client_tls(files: CertificateFiles) -> dict[str, str]:
-    """Return the options of a client that presents this certificate."""
-    return {
-        "tls_authority": str(files.authority),
-        "tls_certificate": str(files.certificate),
-        "tls_key": str(files.key),
-    }
-
-
-async def start(cluster: Nodes, authority: CertificateAuthority, **settings: Any) -> None:
-    """Start all replicas of the cluster with mutual TLS everywhere."""
-    for replica in cluster.members:
-        files = authority.replica(replica, HOSTS)
-        await cluster.start(replica, **listener("peer", files), **listener("client", files), **settings)
-
-
-def client(cluster: Nodes, **options: Any) -> AsyncStore:
-    """Return a client of all running replicas."""
-    endpoints = ",".join(f"127.0.0.1:{node.client_port}" for node in cluster.running.values())
-    return connect_async(endpoints, **{"timeout_s": 20.0, **options})
 
 
 async def value_of(store: AsyncStore, key: str) -> bytes | None:

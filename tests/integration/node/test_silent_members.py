@@ -10,7 +10,7 @@ from replica.node.maintenance.reachability import nominal_leader
 from replica.transport import LinkFault
 from tests.support.nodes import eventually, free_addresses, nodes
 
-from .test_membership import assert_rejected, change
+from .membership_support import assert_rejected, change
 
 pytestmark = pytest.mark.heavy
 

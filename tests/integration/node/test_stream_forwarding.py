@@ -15,24 +15,11 @@ from replica.node.clients.access import hash_token
 from replica.node.clients.forwarding import ForwardedStream
 from replica.transport import LinkFault
 from replica.wire import typed as wire
-from tests.integration.node.test_security import client_tls, start
-from tests.support.nodes import RawSession, attach, eventually, free_addresses, nodes
+from tests.integration.node.security_support import client_tls, start
+from tests.integration.node.stream_forwarding_support import behind_nat, follower_address, write_tokens
+from tests.support.nodes import RawSession, attach, eventually, nodes
 
 pytestmark = pytest.mark.heavy
-
-
-@contextlib.asynccontextmanager
-async def behind_nat(directory, advertised=None):
-    """Yield three replicas, not yet started, that advertise addresses at which nothing listens."""
-    async with nodes(directory) as cluster:
-        outside = dict(zip(cluster.members, advertised or free_addresses(3), strict=True))
-        cluster.settings["members"] = ",".join(f"{n}={at[0]}/{outside[n]}" for n, at in cluster.members.items())
-        yield cluster
-
-
-async def follower_address(cluster):
-    await cluster.ready()
-    return f"127.0.0.1:{(await cluster.followers())[0].client_port}"
 
 
 def streams_at(node):
@@ -45,11 +32,6 @@ def reject_next_handshake(node):
         return wire.Code.OVERLOADED, "too many clients"
 
     node.engine.sessions.check_hello = overloaded
-
-
-def write_tokens(path, *, role="write"):
-    path.write_text(f'[[tokens]]\nname = "app"\nsha256 = "{hash_token("app")}"\nrole = "{role}"\nprefixes = ["app/"]\n')
-    return str(path)
 
 
 async def test_the_leader_enforces_the_token_of_a_forwarded_client(tmp_path, monkeypatch):

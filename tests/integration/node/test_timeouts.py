@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from deploy import Cluster, ClusterError
 from replica.node.errors import BadDataDirectory
 from synod.cli import main
-from tests.integration.node.test_protocol_switch import all_run, all_voting, connect, endpoints, started, switch
+from tests.integration.node.protocol_switch_support import all_run, all_voting, connect, endpoints, started, switch
 from tests.support.nodes import eventually, free_addresses
 
 pytestmark = pytest.mark.heavy

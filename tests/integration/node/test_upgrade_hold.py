@@ -12,7 +12,7 @@ from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.wire import typed as wire
 from synod.cli import main
-from tests.integration.node.test_feature_level import levels, start_as_old
+from tests.integration.node.feature_level_support import levels, start_as_old
 from tests.support.nodes import eventually, free_addresses, nodes, state_of
 
 pytestmark = pytest.mark.heavy

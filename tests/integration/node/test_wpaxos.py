@@ -15,7 +15,7 @@ from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unsupported
 from tests.support.nodes import Nodes, eventually, nodes
 
-from .test_per_key_protocols import converge, ready, state, urls, value
+from .per_key_protocols_support import converge, ready, state, urls, value
 
 pytestmark = pytest.mark.heavy
 

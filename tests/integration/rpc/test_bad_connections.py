@@ -10,9 +10,9 @@ from replica.rpc import Channel, RpcError, Server, connection, detection, frames
 from replica.rpc import server as serving
 from replica.rpc.frames import PREFACE
 
+from .callbacks_support import PATH, Recorder
 from .pairs import on_both_loops, our_server
 from .services import path
-from .test_callbacks import PATH, Recorder
 
 pytestmark = pytest.mark.heavy
 

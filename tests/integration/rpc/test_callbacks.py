@@ -13,42 +13,9 @@ from replica.rpc import Channel, RpcError, Server, Status, TlsFiles
 from replica.rpc.connection import Connection
 from replica.rpc.headers import request_block
 from replica.rpc.stream import Stream
+from tests.integration.rpc.callbacks_support import PATH, Recorder
 
 from .pairs import on_both_loops
-
-PATH = "/tests.Callbacks/Call"
-
-
-class Recorder:
-    """A receiver that records its events and can be awaited."""
-
-    def __init__(self, call=None):
-        self.call = call
-        self.messages = []
-        self.events = []
-        self._changed = asyncio.Event()
-
-    def _note(self, *event):
-        self.events.append(event)
-        self._changed.set()
-
-    def message(self, data):
-        self.messages.append(data)
-        self._changed.set()
-
-    def half_closed(self):
-        self._note("half-closed")
-
-    def ended(self, status, details, trailers):
-        self._note("ended", status, details, trailers)
-
-    def writable(self):
-        self._note("writable")
-
-    async def until(self, condition):
-        while not condition(self):
-            self._changed.clear()
-            await self._changed.wait()
 
 
 @asynccontextmanager

@@ -13,7 +13,7 @@ from deploy.security.certificates import CertificateAuthority
 from replica.client import Unauthenticated, connect_async
 from replica.rpc import Channel, RpcError, Server, Status, TlsFiles, dialing
 from replica.rpc.dialing import Address, order_addresses
-from tests.integration.node.test_security import listener
+from tests.integration.node.security_support import listener
 from tests.support.nodes import nodes
 
 NAME = "store.test"

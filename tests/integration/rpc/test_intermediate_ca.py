@@ -18,7 +18,7 @@ from replica.rpc.tls import HTTP1, Contexts
 from replica.system.https import trust_intermediates
 from synod.datasets.content.storage.http_connections import HttpConnections
 
-from .test_tls import serving
+from .tls_support import serving
 
 METHOD = "/tests.IdentityService/Am"
 

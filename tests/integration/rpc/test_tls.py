@@ -1,7 +1,6 @@
 """TLS and mutual TLS, between our engine and grpcio's and within ours."""
 
 import asyncio
-import contextlib
 import socket
 import ssl
 from unittest.mock import Mock
@@ -11,9 +10,10 @@ import pytest
 
 from deploy.security.certificates import CertificateAuthority
 from replica.rpc import Channel, ListenError, RpcError, Server, TlsFiles
+from tests.integration.rpc.tls_support import IdentityService, serving
 
 from .pairs import on_both_loops
-from .services import EchoService, path
+from .services import path
 
 pytestmark = pytest.mark.heavy
 
@@ -27,29 +27,6 @@ def files(issued, *, mutual=True):
     return TlsFiles(
         certificate=str(issued.certificate), key=str(issued.key), authority=str(issued.authority) if mutual else ""
     )
-
-
-class IdentityService:
-    """Responds with the names in the client's certificate."""
-
-    def __init__(self):
-        self.handler = grpc.method_handlers_generic_handler(
-            "tests.IdentityService", {"Am": grpc.unary_unary_rpc_method_handler(self.am)}
-        )
-
-    async def am(self, _request, context):
-        facts = context.auth_context()
-        return b",".join([*facts.get("x509_common_name", ()), *facts.get("x509_subject_alternative_name", ())])
-
-
-@contextlib.asynccontextmanager
-async def serving(tls):
-    server = Server()
-    server.add_generic_rpc_handlers((EchoService().handler(), IdentityService().handler))
-    try:
-        yield f"localhost:{await server.listen('127.0.0.1:0', tls)}"
-    finally:
-        await server.stop()
 
 
 @on_both_loops

@@ -8,7 +8,7 @@ from replica.rpc.link import Link
 from replica.transport import LinkDown, PeerArrived
 from tests.support.transports import Peer, eventually, link_up_events, running
 
-from .test_snapshots import Sink, Source
+from .snapshots_support import Sink, Source
 
 pytestmark = pytest.mark.heavy
 

@@ -8,7 +8,7 @@ from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import find_target
 from bench.verdicts.agreement import compare
 from bench.workloads.config import parse_workload
-from tests.unit.bench.test_simulated import WRITES, load, simulation
+from tests.unit.bench.simulated_support import WRITES, load, simulation
 
 MIXED = {**WRITES, "writes": 0.5}
 

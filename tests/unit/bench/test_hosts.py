@@ -16,7 +16,7 @@ from replica.kv.operations import Get, Got, KeyValue, Put, Written
 from replica.kv.transcript import describe_operation, describe_result
 from replica.verification.checker import check
 from replica.verification.verdict import Verdict
-from tests.unit.deploy.test_hosts import write_hosts
+from tests.unit.deploy.hosts_support import write_hosts
 
 
 class RemoteClock:

@@ -19,7 +19,7 @@ from bench.results import Network, read_results
 from bench.results.blocks import throughput_blocks
 from bench.workloads.config import load_workload
 from tests.unit.bench.result_fixtures import run_result, write_results
-from tests.unit.bench.test_simulated_faults import simulate
+from tests.unit.bench.simulated_faults_support import simulate
 
 
 def test_latencies_count_what_was_due_and_throughput_what_ended(tmp_path):

@@ -9,7 +9,7 @@ from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import parse_suite
 from replica.consensus.registry import BUILT_IN
-from tests.unit.bench.test_simulated_faults import simulate
+from tests.unit.bench.simulated_faults_support import simulate
 
 EARLY_RAFT = f"{Path(__file__).with_name('faulty_failovers.py')}:ACKNOWLEDGES_BEFORE_SYNC"
 

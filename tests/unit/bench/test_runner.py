@@ -36,7 +36,7 @@ from bench.suites.config import ClusterShape, SuiteError, TargetEntry, parse_sui
 from bench.targets.synod import SynodTarget
 from bench.verdicts.summary import summarize
 
-from .model.test_synod_model import MACHINE
+from .model.synod_model_support import MACHINE
 
 
 def a_runner(directory: Any, saturation: dict[str, Any]) -> _SuiteRunner:

@@ -15,7 +15,6 @@ from replica.consensus.interface import (
     ConfigurationError,
     Footprint,
     Member,
-    ProtocolSpec,
     validate_configuration,
 )
 from replica.consensus.logs.messages import LogMessage
@@ -28,8 +27,7 @@ from replica.consensus.quorums import find_disjoint
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
 from tests.support.sweeps import sweep
-
-from .wpaxos_cluster import ObjectCluster
+from tests.unit.consensus.placement_support import home, leader, stable_cluster, use
 
 pytestmark = pytest.mark.heavy
 
@@ -221,33 +219,6 @@ def test_snapshot_requests_rotate_over_the_peers_that_cover_the_slot_and_the_loc
 
 
 # ------------------------------------------------------------------------------------------------------------ scenarios
-
-
-def stable_cluster(spec: ProtocolSpec, zones: str = "abc", **options: Any) -> ObjectCluster:
-    """Return a cluster in which every log has its preferred leader."""
-    cluster = ObjectCluster(len(zones), spec=spec, zones=zones, options={"steal_rest_s": 0.0, **options})
-    cluster.wait(8.0)
-    for log, homes in enumerate(cluster[1].inner._homes._homes):
-        assert leader(cluster, log) == homes[0]
-    return cluster
-
-
-def leader(cluster: ObjectCluster, log: int) -> int | None:
-    found: int | None = cluster[1].inner._parts[log].protocol.status().leader
-    return found
-
-
-def home(cluster: ObjectCluster, key: bytes) -> set[int]:
-    """Return the logs in which the live replicas locate the key; 0 is the master's."""
-    return {holder.inner._locations.of(key).log for holder in cluster.holders if holder.up}
-
-
-def use(cluster: ObjectCluster, replica: int, key: bytes, times: int = 1) -> None:
-    """Write the key through a replica, and assert that each write is acknowledged."""
-    for _ in range(times):
-        written = cluster[replica].put(key, b"%d" % cluster.sequence)
-        cluster.wait(0.5)
-        assert written in cluster[replica].results
 
 
 @pytest.mark.parametrize("spec", [VPAXOS, WANKEEPER], ids=lambda spec: spec.name)

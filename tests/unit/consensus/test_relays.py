@@ -11,7 +11,7 @@ from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
 from replica.kv.features import SUPPORTED_LEVEL
 
-from .test_placement import home, leader, stable_cluster, use
+from .placement_support import home, leader, stable_cluster, use
 
 pytestmark = pytest.mark.heavy
 

@@ -1,19 +1,10 @@
 """The console's write actions, and their protection against cross-site requests."""
 
-import re
-
 import pytest
 
+from tests.unit.console.actions_support import form_key, model
+
 pytestmark = pytest.mark.heavy
-
-
-async def model(console):
-    await console.md.define_type("Model")
-    return await console.md.put_artifact("Model", name="m")
-
-
-async def form_key(console, path):
-    return re.search(r'name="form_key" value="(\w+)"', (await console.get(path)).text)[1]
 
 
 async def test_a_form_sets_and_removes_an_alias(console):

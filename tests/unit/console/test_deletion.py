@@ -5,23 +5,13 @@ import pytest
 from synod.metadata import AsyncMetadata, Referenced
 from synod.metadata.mlflow import MlflowStore
 from tests.support.space import contents, train
-from tests.unit.console.test_actions import form_key
-from tests.unit.metadata.space.test_interleavings import Interleaved
+from tests.unit.console.actions_support import form_key
+from tests.unit.console.deletion_support import api, root
+from tests.unit.metadata.space.interleavings_support import Interleaved
+
+__all__ = ["root"]
 
 PROXY = "/api/2.0/mlflow-artifacts/artifacts"
-
-
-@pytest.fixture(autouse=True)
-def root(tmp_path, monkeypatch):
-    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
-    return tmp_path / "artifacts"
-
-
-async def api(console, route, method="POST", **fields):
-    arguments = {"params" if method == "GET" else "json": fields}
-    response = await console.client.request(method, f"/api/2.0/mlflow/{route}", **arguments)
-    assert response.is_success, response.text
-    return response.json()
 
 
 def url_of(info, name):

@@ -17,50 +17,18 @@ from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.storage.sources import local_path
 from synod.metadata import AsyncMetadata, NotFound
 from synod.metadata.backup.api import backup, restore
-from synod.metadata.check import check
 from synod.metadata.uploads import file_locks, manifests
 from tests.support.file_site import FileSite, Refused
 from tests.support.mlflow_routes import api_client
 from tests.support.nodes import eventually
 from tests.support.space import contents, log_model
+from tests.unit.console.file_layer_support import MODEL, kinds, run_with_model, site, source_in
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.heavy
 
-MODEL = {"MLmodel": b"flavors", "data/weights": b"weights"}
 SOURCES = ("uploaded", "logged", "logged in a parent", "logged one by one", "mixed", "uploaded to a training")
-
-
-def kinds(quick, *others):
-    """Parametrize a test by the kind of its source. `make test` runs the first."""
-    return pytest.mark.parametrize("kind", [quick, *(pytest.param(each, marks=pytest.mark.heavy) for each in others)])
-
-
-@pytest.fixture
-async def site(tmp_path, monkeypatch):
-    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
-    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
-    store, root = connect_async("memory:"), tmp_path / "artifacts"
-    async with api_client(root, lambda *_, **__: store) as http:
-        yield FileSite(http, AsyncMetadata(store), root, tmp_path)
-        assert not (await check(store)).faults
-
-
-async def run_with_model(site, kind):
-    """Return a run that has `MODEL` at ``model``."""
-    if kind == "logged":
-        return await site.log(None, "model", MODEL)
-    if kind == "logged in a parent":
-        files = {f"model/{name}": content for name, content in MODEL.items()}
-        return await site.log(None, "out", files | {"other": b"o"})
-    run = await site.new_run() if kind in {"uploaded", "mixed"} else await site.log(None, "notes", b"n")
-    for number, (name, content) in enumerate(MODEL.items()):
-        is_native = kind == "logged one by one" or (kind == "mixed" and number)
-        await (site.log if is_native else site.put)(run, f"model/{name}", content)
-    return run
-
-
-def source_in(kind):
-    return "out/model" if kind == "logged in a parent" else "model"
 
 
 async def assert_intact(site, tmp_path):

@@ -6,8 +6,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from synod.metadata.index.engine import DerivedIndex
-
-SEARCH = "/api/2.0/mlflow/runs/search"
+from tests.unit.console.index_support import SEARCH
 
 
 async def test_its_work_is_reported(console):

@@ -1,23 +1,18 @@
 """A console fills its index before the first search, without writing and without delaying a request."""
 
 import asyncio
-from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
-import httpx
 import pytest
 
 from replica.client import connect_async
 from replica.client.errors import Unavailable
-from synod.console import Settings, create_app
 from synod.console.mlflow import index_warmup
 from synod.metadata import AsyncMetadata
-from synod.metadata.index import engine
 from synod.metadata.index.throttle import Throttle
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
-from tests.unit.console.test_index import SEARCH
-from tests.unit.metadata.index.test_engine import until
+from tests.unit.console.index_support import SEARCH
+from tests.unit.console.index_warmup_support import add_runs, warming
+from tests.unit.metadata.index.engine_support import until
 
 pytestmark = pytest.mark.heavy
 
@@ -26,30 +21,6 @@ pytestmark = pytest.mark.heavy
 async def store():
     async with connect_async("memory:") as store:
         yield store
-
-
-@asynccontextmanager
-async def warming(monkeypatch, store=None, **settings):
-    """Yield a client of a console whose timers run fast, and the statistics of its indexes."""
-    monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 0.01)
-    monkeypatch.setattr(engine, "UPKEEP_SHARE", 1.0)
-    connect = connect_async if store is None else lambda *_, **__: store
-    app = create_app(Settings(**{"endpoints": "memory:"} | settings), connect=connect)
-    async with (
-        app.router.lifespan_context(app),
-        httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as client,
-    ):
-        yield client, app.state.indexes.statistics
-
-
-async def add_runs(metadata):
-    mlflow = MlflowStore(metadata, "")
-    experiment = await mlflow.experiments.create("ours")
-    for number in range(3):
-        run_id = (await mlflow.runs.create(experiment)).info.run_id
-        await mlflow.logger.log_batch(run_id, [Metric("loss", number, 1, 0)], [])
-    await metadata.log_metrics(await mlflow.runs.identify(run_id), {"a`b": [(0, 1.0)]})
-    return experiment
 
 
 async def test_first_searches_load_nothing(store, monkeypatch):

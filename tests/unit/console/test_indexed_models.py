@@ -9,7 +9,7 @@ from synod.metadata.mlflow.entities import Metric, Pair
 from synod.metadata.mlflow.models.entities import DatasetFilter, ModelOrder
 from synod.metadata.model import MODEL_STAGE_TAG
 from tests.support.mlflow_routes import API
-from tests.unit.console.test_mlflow_rounds import site
+from tests.unit.console.mlflow_rounds_support import site
 
 __all__ = ["site"]
 

@@ -21,7 +21,7 @@ from synod.metadata.traces.store import open_traces
 from tests.support.index_faults import stalled
 from tests.support.mlflow_routes import FILES
 from tests.support.traces import V3, count_file_reads, feedback, read_traces, span, trace_id
-from tests.unit.console.test_mlflow_traces import ONE, TWO, site
+from tests.unit.console.mlflow_traces_support import ONE, TWO, site
 
 __all__ = ["site"]
 

@@ -7,10 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.assets.stages import STAGES
-from synod.metadata.check import check
 from synod.metadata.mlflow import MlflowStore
 from synod.metadata.model import MODEL_STAGE_TAG
 from synod.metadata.transfer.mlflow.job import ImportJob
@@ -24,37 +22,14 @@ from tests.support.mlflow_routes import (
     TAG,
     WRITES,
     Scenario,
-    api_client,
     assert_budgets,
     served_routes,
 )
-from tests.support.rounds import Meter
+from tests.unit.console.mlflow_rounds_support import site, twin
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.heavy
-
-
-def twin(store):
-    """Return a second handle of an open in-process store. `copy.copy` would open another store."""
-    handle = object.__new__(type(store))
-    vars(handle).update(vars(store))
-    return handle
-
-
-@pytest.fixture
-async def site(tmp_path):
-    """Two consoles on one store. The nearest replica of ``near`` lags as far as it may, and ``meter`` counts for it."""
-    async with connect_async("memory:") as store:
-        await store.get("opens the store")
-        meter, root = Meter(stale=True), tmp_path / "root"
-        async with (
-            api_client(root, lambda *_, **__: meter.attach(twin(store))) as near,
-            api_client(root, lambda *_, **__: store) as other,
-        ):
-            metadata = AsyncMetadata(store)
-            yield SimpleNamespace(
-                near=near, other=other, meter=meter, md=metadata, mlflow=MlflowStore(metadata, str(root)), root=root
-            )
-            assert not (await check(store)).faults
 
 
 def test_every_route_has_a_sample_with_a_budget():

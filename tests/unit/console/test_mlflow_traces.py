@@ -8,12 +8,10 @@ import os
 import random
 import zlib
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from replica.client import connect_async
 from synod.console.mlflow.traces import otlp, otlp_codec
 from synod.metadata import AsyncMetadata
 from synod.metadata.backup.api import backup, restore
@@ -25,8 +23,7 @@ from synod.metadata.model import now_ms
 from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
 from synod.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
 from synod.metadata.traces.store import BATCHES_MAX, open_traces
-from tests.support.mlflow_routes import FILES, api_client
-from tests.support.rounds import Meter
+from tests.support.mlflow_routes import FILES
 from tests.support.traces import (
     V2,
     V3,
@@ -41,27 +38,11 @@ from tests.support.traces import (
     summary,
     trace_id,
 )
-from tests.unit.console.test_mlflow_rounds import twin
+from tests.unit.console.mlflow_traces_support import ONE, TWO, site
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.heavy
-
-ONE, TWO = trace_id(1), trace_id(2)
-
-
-@pytest.fixture
-async def site(tmp_path):
-    """The nearest replica of ``near`` lags as far as it may, and ``meter`` counts for it."""
-    async with connect_async("memory:") as store:
-        await store.get("opens the store")
-        meter, root = Meter(stale=True), tmp_path / "root"
-        async with (
-            api_client(root, lambda *_, **__: meter.attach(twin(store))) as near,
-            api_client(root, lambda *_, **__: store) as http,
-        ):
-            experiment = (await http.post(V2 + "experiments/create", json={"name": "e"})).json()["experiment_id"]
-            clients = {"near": TraceClient(near, experiment), "other": TraceClient(http, experiment), "http": http}
-            yield SimpleNamespace(**clients, experiment=experiment, meter=meter, md=AsyncMetadata(store), root=root)
-            assert not (await check(store)).faults
 
 
 def files(root):

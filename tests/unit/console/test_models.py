@@ -7,9 +7,9 @@ from urllib.parse import urljoin
 import pytest
 
 from synod.metadata.model import now_ms
-from tests.unit.console.test_pages import names_in
-from tests.unit.console.test_run_table import change
-from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
+from tests.unit.console.pages_support import names_in
+from tests.unit.console.run_table_support import change
+from tests.unit.metadata.tracking.checkpoint_order_support import next_millisecond
 
 pytestmark = pytest.mark.heavy
 

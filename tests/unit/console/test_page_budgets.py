@@ -1,49 +1,11 @@
 """Every page of the console takes one consensus round, and a bounded number of requests."""
 
 import pytest
-from plotly.graph_objects import Figure
 
-import synod
 from synod.console.app import ROUTES
 from tests import counts
 from tests.support.rounds import Meter
-
-PAGES = {
-    # route: the URL, if it is not the route
-    "/runs": "/runs?filter=metrics.loss<2",
-    "/runs/{id:int}": "/runs/{run}",
-    "/runs/{id:int}/files": "/runs/{run}/files",
-    "/runs/{id:int}/logs": "/runs/{run}/logs",
-    "/compare": "/compare?runs={run}",
-    "/curves.json": "/curves.json?runs={run}&metric=loss",
-    "/means.json": "/means.json?group=params.lr&metric=loss",
-    "/artifacts": "",
-    "/artifacts/{id:int}": "/artifacts/{model}",
-    "/artifacts/{id:int}/files": "/artifacts/{model}/files",
-    "/artifacts/{id:int}/data": "/artifacts/{model}/data",
-    "/files/{id:int}": "/files/{run}?path=notes.txt",
-    "/metric-names.json": "/metric-names.json?runs={run}",
-    "/experiments": "",
-    "/experiments/{id:int}": "/experiments/{experiment}",
-    "/runs.csv": "",
-    "/artifacts.csv": "",
-    "/experiments.csv": "",
-    "/models": "",
-    "/models/{name:path}": "/models/m",
-    "/promotions": "/promotions?name=m",
-    "/versions": "",
-    "/versions/{name:path}": "/versions/m",
-    "/lineage/{id:int}": "/lineage/{model}",
-    "/mlflow-link": "/mlflow-link?experiment={experiment}",
-    "/audit": "",
-}
-
-MEDIA_PAGES = {
-    "/files/{id:int}/table.json": "/files/{tables}/table.json",
-    "/files/{id:int}/figure.json": "/files/{figures}/figure.json",
-    "/media.json": "/media.json?runs={media}",
-    "/histograms.json": "/histograms.json?files={histograms}",
-}
+from tests.unit.console.page_budgets_support import MEDIA_PAGES, PAGES, log_media
 
 UNMETERED = {"/cluster", "/live", "/live.json"}
 """These show the replicas' status, or follow a watch."""
@@ -75,16 +37,6 @@ async def test_pages_keep_their_budgets(console, tmp_path):
 @pytest.mark.counts
 async def test_the_pages_of_media_keep_their_budgets(console):
     await check_budgets(console, MEDIA_PAGES, **await log_media(console.md))
-
-
-async def log_media(md, text="t"):
-    """Return the ids for the URLs of `MEDIA_PAGES`."""
-    async with md.execution("synod.run") as media:
-        await media.log(
-            {text: synod.Table([[text]]), "f": Figure(layout={"template": None, "title": text}), "h": [1, 2]}
-        )
-    files = {name.partition("/")[0]: file.id for name, file in (await md.files(media.id)).items()}
-    return {"media": media.id, **files}
 
 
 async def check_budgets(console, pages, **ids):

@@ -7,8 +7,8 @@ import pytest
 
 from replica.client.errors import InvalidArgument
 from synod.console import Settings, create_app
-from tests.unit.console.test_actions import form_key, model
-from tests.unit.console.test_pages import experiment
+from tests.unit.console.actions_support import form_key, model
+from tests.unit.console.pages_support import experiment
 
 pytestmark = pytest.mark.heavy
 

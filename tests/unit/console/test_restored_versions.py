@@ -14,7 +14,7 @@ from tests.support.file_site import FileSite
 from tests.support.mlflow_routes import api_client
 from tests.support.space import contents
 
-from .test_file_layer import MODEL, kinds, run_with_model, site, source_in  # noqa: F401
+from .file_layer_support import MODEL, kinds, run_with_model, site, source_in  # noqa: F401
 
 # ruff: noqa: F811
 

@@ -10,10 +10,8 @@ import pytest
 from synod.console.pages import models, run_list
 from synod.metadata.metrics.ranking import best_direction, rank_metrics
 from tests.support.space import log_model
-from tests.unit.console.test_deletion import api, root  # noqa: F401 - a fixture
-
-RESULTS = ["val/acc1", "val/acc5", "val/loss", "train/loss"]
-COUNTERS = ["epoch", "grad_norm", "lr", "perf/data_time", "perf/memory", "perf/speed"]
+from tests.unit.console.deletion_support import api, root  # noqa: F401 - a fixture
+from tests.unit.console.results_first_support import COUNTERS, RESULTS
 
 
 def listed(page):

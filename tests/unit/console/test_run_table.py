@@ -2,7 +2,6 @@
 
 import csv
 import html
-import io
 import math
 import re
 
@@ -13,8 +12,8 @@ from synod.console.editing import run_actions
 from synod.console.pages import export, tables
 from synod.console.tables.groups import MeanCurve, group_runs
 from synod.metadata.mlflow.store import MlflowStore
-from tests.unit.console.test_actions import form_key
-from tests.unit.console.test_pages import names_in
+from tests.unit.console.pages_support import names_in
+from tests.unit.console.run_table_support import change, parse_csv
 
 pytestmark = pytest.mark.heavy
 
@@ -30,14 +29,6 @@ async def sweep(md, count=4):
         await md.log_params(run.id, {"optimizer": ("adam", "sgd")[number % 2]})
         runs.append(run.id)
     return runs
-
-
-async def change(console, url, /, **fields):
-    return await console.post(url, data={"form_key": await form_key(console, "/sign-in"), **fields})
-
-
-def parse_csv(response):
-    return list(csv.DictReader(io.StringIO(response.content.decode("utf-8-sig"), newline="")))
 
 
 async def test_groups_show_means_and_mean_curves(console):

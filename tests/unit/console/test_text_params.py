@@ -7,8 +7,8 @@ import pytest
 from synod.console.pages import export
 from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.entities import Pair
-from tests.unit.console.test_pages import names_in
-from tests.unit.console.test_run_table import parse_csv
+from tests.unit.console.pages_support import names_in
+from tests.unit.console.run_table_support import parse_csv
 
 pytestmark = pytest.mark.heavy
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
 
 import pytest
-import tomli_w
 from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -19,13 +17,7 @@ from deploy.drivers import hosts as hosts_driver
 from deploy.drivers.hosts import HostsDriver
 from deploy.emulation.topology import load_topology
 from synod.cli import main
-
-
-def write_hosts(directory: Path, *changes: dict) -> Path:
-    """Write a hosts file with one host for each table of changes."""
-    entries = [{"docker": f"ssh://h{n}", "address": f"10.0.0.{n}", **each} for n, each in enumerate(changes, 1)]
-    (directory / "hosts.toml").write_text(tomli_w.dumps({"hosts": entries}))
-    return directory / "hosts.toml"
+from tests.unit.deploy.hosts_support import write_hosts
 
 
 @pytest.fixture

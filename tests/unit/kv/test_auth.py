@@ -9,12 +9,9 @@ from replica.kv import operations as kv
 from replica.kv.auth import changes
 from replica.kv.auth.records import (
     GATEWAY_PRINCIPAL,
-    PASSWORD_SCHEME,
     SYSTEM_PRINCIPAL,
     KeyRanges,
     Permission,
-    Principal,
-    Proof,
     Token,
 )
 from replica.kv.auth.rights import denial, has_full_access
@@ -32,37 +29,10 @@ from replica.kv.layout import META
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import AuthFailure
 from replica.kv.restore import restore
-from tests.unit.kv.support import Command, Replica, codes, is_bare_put
+from tests.unit.kv.auth_support import ADA, DENIED, HASH, PUT, ROOT, UNKNOWN, by_password, by_token, run, secured
+from tests.unit.kv.support import Command, Replica, codes
 
-ROOT, ADA = (Principal(Proof.CERTIFICATE, name).encode() for name in ("root", "ada"))
-DENIED, UNKNOWN = kv.Failure.PERMISSION_DENIED, kv.Failure.UNAUTHENTICATED
-HASH = f"{PASSWORD_SCHEME}:{'0' * 32}:{'1' * 64}"
 DIGEST = "d" * 64
-PUT = kv.Put(b"a1", b"v")
-
-
-def run(replica, principal, *operations, session=0, sequence=1, short=True):
-    encoded = encode_operations([(1, op.key, op.value) if short and is_bare_put(op) else op for op in operations])
-    payload = pack_payload(0, encoded, principal=principal)
-    return replica.apply(Command(payload, session, sequence, len(operations)))[0].results()
-
-
-def secured(store=None):
-    """Return a replica at which ada may read and write a* and b*, read r*, and write w*."""
-    replica = Replica(MemoryStore() if store is None else store)
-    ranges = [("readwrite", b"a", b"b"), ("readwrite", b"b", b"c"), ("read", b"r", b"s"), ("write", b"w", b"x")]
-    users = [kv.AddUser("root"), kv.GrantRole("root", "root"), kv.AddUser("ada", HASH)]
-    role = [kv.AddRole("app"), *(kv.GrantPermission("app", Permission(*fields)) for fields in ranges)]
-    assert set(codes(replica.do(*users, *role, kv.GrantRole("ada", "app"), kv.EnableAuth()))) == {"ok"}
-    return replica
-
-
-def by_password(replica, name="ada"):
-    return Principal(Proof.PASSWORD, name, replica.machine.auth.users[name].password_revision).encode()
-
-
-def by_token(digest, file_token=None):
-    return Principal(Proof.TOKEN, digest, file_token=file_token).encode()
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from replica.kv import operations as kv
 from replica.kv.auth.records import Permission, Token
 from replica.kv.features import LEVEL_4, LEVEL_5, unmet_requirement
 from replica.kv.operations import AuthFailure
+from tests.unit.kv.auth_support import ADA, DENIED, ROOT, UNKNOWN, by_password, by_token, run, secured
 from tests.unit.kv.support import codes
-from tests.unit.kv.test_auth import ADA, DENIED, ROOT, UNKNOWN, by_password, by_token, run, secured
 
 LOGIN, OWN, NAMED, CHILD, OTHER = (character * 64 for character in "01234")
 LEAD = ("lead",)

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Principal, Proof, Token
 from replica.kv.operations import AuthFailure
+from tests.unit.kv.auth_support import ADA, DENIED, HASH, PUT, ROOT, UNKNOWN, by_token, run, secured
 from tests.unit.kv.support import codes
-from tests.unit.kv.test_auth import ADA, DENIED, HASH, PUT, ROOT, UNKNOWN, by_token, run, secured
 
 OWN, NAMED = "a" * 64, "b" * 64
 

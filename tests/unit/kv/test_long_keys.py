@@ -8,8 +8,8 @@ from replica.kv.layout import CorruptState
 from replica.kv.long_keys import CHUNK_BYTES, LONG_KEYS, ROW_BYTES, LongKeyReader, LongKeyStore
 from replica.kv.memory import MemoryStore
 from tests.support.sweeps import sweep
+from tests.unit.storage.stack_support import take_snapshot
 from tests.unit.storage.support import new_storage, opened
-from tests.unit.storage.test_stack import take_snapshot
 
 TABLES = ("a", "b")
 EDGES = [3, *(ROW_BYTES + level * CHUNK_BYTES for level in (0, 1, 2, 16))]

@@ -9,8 +9,8 @@ from replica.kv.auth import own_tokens
 from replica.kv.auth.records import KeyRanges, Token
 from replica.kv.features import LEVEL_3, LEVEL_4, unmet_requirement
 from replica.kv.operations import AuthFailure
+from tests.unit.kv.auth_support import ADA, DENIED, HASH, ROOT, UNKNOWN, by_password, by_token, run, secured
 from tests.unit.kv.support import codes
-from tests.unit.kv.test_auth import ADA, DENIED, HASH, ROOT, UNKNOWN, by_password, by_token, run, secured
 
 LOGIN, FIRST, SECOND, THIRD = (character * 64 for character in "0123")
 

@@ -14,8 +14,8 @@ from replica.kv.export import setting_records
 from replica.kv.features import LEVEL_5, LEVEL_6, unmet_requirement
 from replica.kv.operations import AuthFailure
 from tests.support.sweeps import sweep
+from tests.unit.kv.auth_support import ADA, DENIED, PUT, ROOT, UNKNOWN, by_token, run, secured
 from tests.unit.kv.support import codes
-from tests.unit.kv.test_auth import ADA, DENIED, PUT, ROOT, UNKNOWN, by_token, run, secured
 
 ADDRESS = "eve@example.org"
 EVE = f"sso:{ADDRESS}"

@@ -4,7 +4,6 @@ import asyncio
 import math
 import random
 import tarfile
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,8 +14,8 @@ from synod.metadata import AsyncMetadata, FilterError, InvalidValue, Metadata, M
 from synod.metadata.check import check
 from synod.metadata.query import pages
 from synod.metadata.storage.keys import LAYOUT
-from tests.formats.metadata import __file__ as formats
 from tests.formats.metadata.__main__ import RUNS
+from tests.unit.metadata.metrics_support import ARCHIVES
 
 VALUES = [*(number / 4 for number in range(-8, 9)), math.nan, math.inf, -math.inf]
 
@@ -208,9 +207,6 @@ def test_a_resend_after_a_lost_response_gives_the_same_summary(store, lab, monke
     assert lab.summaries([run], names=["acc"])[run.id]["acc"] == MetricSummary(
         last=1.0, step=8, min=1.0, min_step=3, max=5.0, max_step=2
     )
-
-
-ARCHIVES = sorted(Path(formats).parent.glob("*.tar.xz"))
 
 
 def test_there_is_a_store_of_each_layout():

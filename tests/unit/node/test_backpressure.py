@@ -9,7 +9,7 @@ from replica.consensus.interface import Command, Deliver, Persist, Persisted, Pu
 from replica.driver.backpressure import EVENT_OVERHEAD_BYTES
 from replica.kv import batches
 from replica.kv import operations as kv
-from tests.unit.node.test_loop import LoopFixture, Note, Say, run_callbacks
+from tests.unit.node.loop_support import LoopFixture, Note, Say, run_callbacks
 
 
 def large_put(size):

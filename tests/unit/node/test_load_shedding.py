@@ -9,8 +9,8 @@ from replica.node.availability import Condition
 from replica.node.clients.load_shedding import BATCH_COMMANDS, WINDOW_MIN, LoadShedder, WaitingBatch
 from replica.wire import typed as wire
 from tests.support.nodes import eventually
-from tests.unit.node.test_limits import Client
-from tests.unit.node.test_loop import LoopFixture, run_callbacks
+from tests.unit.node.limits_support import Client
+from tests.unit.node.loop_support import LoopFixture, run_callbacks
 
 TICK_S = 0.01
 

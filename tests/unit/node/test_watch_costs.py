@@ -13,7 +13,7 @@ from replica.node.clients import wake_queue, watches
 from replica.wire import typed as wire
 from tests.support.sweeps import sweep
 
-from .test_watches import Stream, WatchFixture, _decode, no_broadcast_delay, run_callbacks  # noqa: F401
+from .watches_support import Stream, WatchFixture, _decode, no_broadcast_delay, run_callbacks  # noqa: F401
 
 
 async def count_scanned_writes(fixture):

@@ -10,8 +10,8 @@ from replica.kv.memory import MemoryStore
 from replica.kv.steps import CostMeter
 from tests.unit.kv.support import Replica
 
+from .stack_support import assert_equal, take_snapshot, write
 from .support import new_storage
-from .test_stack import assert_equal, take_snapshot, write
 
 ROWS = 1000
 WALK_COST = ROWS // 5

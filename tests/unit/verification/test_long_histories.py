@@ -9,7 +9,7 @@ from replica.verification import Budget, Header, Method, Recorder, Verdict, chec
 from replica.verification.persistent_vector import PersistentVector
 from replica.verification.replay import Gaps
 
-from .test_keyvalue import HistoryGenerator
+from .keyvalue_support import HistoryGenerator
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -14,10 +14,10 @@ import httpx
 import pytest
 
 from synod.metadata.model import is_deleted
+from tests.integration.mlflow.differential_support import Server, first_difference
 from tests.integration.mlflow.export.answers import read_answers
 from tests.integration.mlflow.random_calls import Call, RandomCalls
 from tests.integration.mlflow.random_trace_calls import trace_calls
-from tests.integration.mlflow.test_differential import Server, first_difference
 from tests.laws.events import Sync, play, spooled_processes
 from tests.laws.jobs import CHOICES, Job
 

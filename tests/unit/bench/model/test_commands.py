@@ -10,8 +10,8 @@ from click.testing import CliRunner, Result
 from bench.model.calibration_files import store
 from bench.model.cli import advise, model
 
-from .test_comparison import a_run, write_results
-from .test_synod_model import MACHINE
+from .comparison_support import a_run, write_results
+from .synod_model_support import MACHINE
 
 
 @pytest.fixture

@@ -11,17 +11,9 @@ from replica.client import connect
 from synod.cli import local_store, main
 from synod.cli.datasets import stores
 from synod.metadata import Metadata
+from tests.unit.datasets.content.cli_support import run
 
-
-@pytest.fixture
-def run(tmp_path):
-    def run(*arguments, status=0):
-        command = ["data", *map(str, arguments), "--endpoints", f"file:{tmp_path / 'store'}"]
-        result = CliRunner().invoke(main, command)
-        assert result.exit_code == status, result.output
-        return result.output
-
-    return run
+__all__ = ["run"]
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 import datetime as dt
 import io
-import json
 import re
 import shlex
 
@@ -10,11 +9,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-import xlsxwriter
 
 from synod.datasets.content import ContentError, DataWarning, NotATable
 from synod.datasets.content.connectors import delimited_text
 from synod.datasets.repair import repair
+from tests.unit.datasets.content.type_advice_support import encode
 
 time = dt.datetime.fromisoformat
 
@@ -34,16 +33,6 @@ SPELLINGS = {
     "day first": {"31.12.2024": dt.date(2024, 12, 31), "1.2.2024": dt.date(2024, 2, 1)},
     "month first": {"12/31/2024 1:05 PM": time("2024-12-31T13:05")},
 }
-
-
-def encode(cells, suffix="csv"):
-    if suffix == "jsonl":
-        return "\n".join(json.dumps({"the x": cell}) for cell in cells)
-    if suffix == "csv":
-        return "n;the x\n" + "".join(f"{n};{cell}\n" for n, cell in enumerate(cells))
-    with xlsxwriter.Workbook(file := io.BytesIO()) as book:
-        book.add_worksheet().write_column(0, 0, ["the x", *cells])
-    return file.getvalue()
 
 
 def follow_advice(table, cells, suffix="csv"):

@@ -18,7 +18,7 @@ from synod.datasets.exploration import diff, profile
 from synod.metadata import Artifact
 from tests.support.releases import RELEASE_0_9, environment_of, released_sources
 from tests.unit.datasets.content.generated_tables import SPELLINGS
-from tests.unit.datasets.content.test_type_advice import encode
+from tests.unit.datasets.content.type_advice_support import encode
 
 X = "the x"
 LEVELS = ["low", "medium", "high"]

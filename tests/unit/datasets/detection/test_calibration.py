@@ -7,7 +7,7 @@ from bench.detection import tables
 from bench.detection.curves import THRESHOLDS, largest_fall, leave_one_out
 from synod.datasets.detection import Table, detect
 from synod.datasets.detection.evaluation import evaluate
-from tests.unit.datasets.detection.test_dependencies import offers
+from tests.unit.datasets.detection.dependencies_support import offers
 
 
 @pytest.mark.heavy

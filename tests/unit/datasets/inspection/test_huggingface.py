@@ -17,7 +17,7 @@ from synod.datasets.inspection import (
     torch_model,
 )
 
-from .test_tutorial import GUIDE
+from .tutorial_support import GUIDE
 
 hub = pytest.importorskip("huggingface_hub", reason="needs the extra: huggingface")
 pytestmark = [pytest.mark.pytorch, pytest.mark.slow, pytest.mark.timeout(900)]

@@ -2,9 +2,7 @@
 
 import doctest
 
-from tests.support.docs import DOCS
-
-GUIDE = DOCS / "how-to/model-inspection.md"
+from tests.unit.datasets.inspection.tutorial_support import GUIDE
 
 
 def test_the_examples_of_the_guide_run():

@@ -14,7 +14,7 @@ from synod.metadata.query.indexed_related import IndexedRelatedReader
 from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.syntax import Field
 from tests.support.index_faults import stalled
-from tests.unit.metadata.index.test_engine import names
+from tests.unit.metadata.index.engine_support import names
 
 
 @asynccontextmanager

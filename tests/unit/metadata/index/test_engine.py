@@ -20,19 +20,10 @@ from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.syntax import Field
 from tests.support.rounds import Meter
-from tests.unit.console.test_mlflow_rounds import twin
+from tests.unit.console.mlflow_rounds_support import twin
+from tests.unit.metadata.index.engine_support import names, until
 
 pytestmark = pytest.mark.heavy
-
-
-async def names(console, experiment, source=""):
-    runs, _ = await console.search.search([experiment], source, order_by=["metrics.loss"])
-    return [run.info.run_name for run in runs]
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110 - the background work has no event
-        await asyncio.sleep(0.005)
 
 
 async def test_ten_times_the_unrelated_runs_and_writes_cost_a_search_nothing(site):

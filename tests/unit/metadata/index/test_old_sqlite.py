@@ -7,7 +7,7 @@ import pytest
 from replica.client.errors import Unavailable
 from synod.metadata.index import scans
 from synod.metadata.index.sql import SqlFile, insert_rows, scalar
-from tests.unit.metadata.index.test_engine import names
+from tests.unit.metadata.index.engine_support import names
 
 
 async def test_wide_rows_fit_into_999_variables():

@@ -15,8 +15,7 @@ from synod.metadata.backup import creation, repository
 from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
 from synod.metadata.storage.database import Database
 from synod.metadata.tracking.artifacts import files
-from synod.metadata.uploads.files import record_upload
-from tests.support.uploads import begin_upload
+from tests.unit.metadata.maintenance.backup_support import upload
 
 from .support import NOTES, content_of, files_in, train
 
@@ -137,15 +136,6 @@ def test_a_run_that_is_deleted_during_a_backup_is_saved_whole(md, backup, monkey
     assert (report.files, report.problems, md.gc(grace_s=0).files.count) == (3, [], 3)
     assert [md.restore(backup).imported.added["executions"] for _ in range(2)] == [1, 0]
     assert content_of(md.files(md.by_name("Train", "a"))[NOTES]) == b"a"
-
-
-def upload(md, run, path, content):
-    """Do what the console does for an upload of MLflow's client."""
-    md.store.call(lambda store: begin_upload(md._inner(store), path.as_uri()))
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(content)
-    digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
-    md.store.call(lambda store: record_upload(md._inner(store), run.id, path.name, path.as_uri(), digest))
 
 
 def test_the_mlflow_directory_of_a_restored_run_stays_usable(lab, team, root, backup, tmp_path):

@@ -15,8 +15,8 @@ from synod.metadata.transfer import export
 from synod.metadata.transfer.records import PointsRecord
 from tests.support.rounds import Meter
 
+from .backup_support import upload
 from .support import NOTES, train
-from .test_backup import upload
 
 pytestmark = pytest.mark.heavy
 

@@ -17,10 +17,10 @@ from synod.metadata.transfer.records import ObjectRecord, PointsRecord
 from synod.metadata.uploads.files import record_upload
 from tests.support.uploads import begin_upload
 from tests.unit.metadata.flaky import Flaky
-from tests.unit.metadata.tracking.test_attempts import by_attempt, log_steps
+from tests.unit.metadata.tracking.attempts_support import by_attempt, log_steps
 
+from .restore_support import add, call, curve, move, records_of
 from .support import content_of
-from .test_restore import add, call, curve, move, records_of
 
 pytestmark = pytest.mark.heavy
 

@@ -5,7 +5,6 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
-from msgspec.structs import replace
 
 import synod
 from synod.cli import main
@@ -16,46 +15,16 @@ from synod.metadata.lifecycle.run_directories import private_directory
 from synod.metadata.mlflow.entities import Pair
 from synod.metadata.mlflow.store import MlflowStore
 from synod.metadata.objects import writer
-from synod.metadata.transfer import export, import_records
 from synod.metadata.transfer.importer import Importer
 from synod.metadata.transfer.points import DISCARDED
-from synod.metadata.transfer.records import ObjectRecord
+from tests.unit.metadata.maintenance.restore_support import add, call, curve, move, records_of
 
+from .backup_support import upload
 from .support import NOTES, content_of, files_in, train
-from .test_backup import upload
 
 pytestmark = pytest.mark.heavy
 
 TEMPLATE = "mlflow.prompt.text"
-
-
-def call(md, function):
-    return md.store.call(lambda store: function(md._inner(store)))
-
-
-def records_of(md, *, as_released=False):
-    """Export a store; ``as_released`` leaves out what the exports of 0.4.0 lack."""
-
-    async def read(inner):
-        return [record async for record in export(inner)]
-
-    def strip(record):
-        is_object = as_released and isinstance(record, ObjectRecord)
-        return replace(record, uid="", attempts=[], is_updated=False, former_names=[]) if is_object else record
-
-    return list(map(strip, call(md, read)))
-
-
-def add(md, records, **options):
-    return call(md, lambda inner: import_records(inner, records, **options))
-
-
-def move(source, target, directory):
-    return target.restore(directory, snapshot=source.backup(directory).snapshot).imported
-
-
-def curve(md, run):
-    return [point.value for point in md.metric(run, "loss")]
 
 
 @pytest.fixture

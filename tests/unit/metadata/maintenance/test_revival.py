@@ -8,8 +8,8 @@ from synod.metadata.assets.versions import AssetStore
 from synod.metadata.mlflow.store import MlflowStore
 from synod.metadata.storage.database import Database
 
+from .restore_support import call
 from .support import content_of, train
-from .test_restore import call
 
 pytestmark = pytest.mark.heavy
 

@@ -1,29 +1,11 @@
 """A backup has the console's saved views, and a restore points them at the restored objects."""
 
 import tarfile
-from functools import partial
 from pathlib import Path
-
-import msgspec
 
 from synod.metadata.backup.repository import Repository
 from tests import formats
-
-from .test_restore import call
-
-
-def save(md, name, url):
-    async def put(inner, txn):
-        txn.put(inner.keys.view(name), msgspec.msgpack.encode({"name": name, "url": url}))
-
-    call(md, lambda inner: inner.backend.db.transact("save view", partial(put, inner)))
-
-
-def views(md):
-    async def read(inner):
-        return await inner.backend.db.read_prefix(inner.keys.views, await inner.revision())
-
-    return {each["name"]: each["url"] for each in (msgspec.msgpack.decode(item.value) for item in call(md, read))}
+from tests.unit.metadata.maintenance.saved_views_support import save, views
 
 
 def fill(md, *names):

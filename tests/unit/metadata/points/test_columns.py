@@ -30,16 +30,9 @@ from synod.metadata.storage.keys import Keys
 from synod.metadata.tracking.upload.endings import EndWriter
 from tests.support.rounds import Meter
 from tests.unit.metadata.flaky import Flaky
+from tests.unit.metadata.points.columns_support import read, stored
 
 pytestmark = pytest.mark.heavy
-
-
-async def stored(md, prefix):
-    return await md.store.range(prefix).all()
-
-
-async def read(md, run, name, **bounds):
-    return [point async for point in md.metric(run, name, **bounds)]
 
 
 @pytest.mark.parametrize("count", [1, 7, 255, 300])

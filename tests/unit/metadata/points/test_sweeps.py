@@ -12,7 +12,7 @@ from synod.console import Settings, create_app
 from synod.metadata import AsyncMetadata, Point
 from synod.metadata.metrics import merger, rewrite, sweeper
 from tests.support.nodes import eventually
-from tests.unit.metadata.points.test_columns import read, stored
+from tests.unit.metadata.points.columns_support import read, stored
 
 pytestmark = pytest.mark.heavy
 

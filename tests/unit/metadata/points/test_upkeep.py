@@ -16,7 +16,7 @@ from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.entities import Metric
 from tests.support.marks import slow
 from tests.support.rounds import Meter
-from tests.unit.metadata.points.test_columns import stored
+from tests.unit.metadata.points.columns_support import stored
 
 pytestmark = pytest.mark.heavy
 

@@ -11,7 +11,7 @@ from synod.metadata.check import check
 from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging, Operation, classify_output, takes
 from synod.metadata.mlflow.models import versions
 from synod.metadata.storage.keys import ArchiveSection
-from tests.laws.test_survivors import log_trace, objects, resolve_in_run
+from tests.laws.survivors_support import log_trace, objects, resolve_in_run
 from tests.model.clusters import in_process
 from tests.model.drivers import Rejected
 from tests.model.world import World

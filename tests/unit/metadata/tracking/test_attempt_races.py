@@ -20,8 +20,8 @@ from synod.metadata.tracking.upload.points import PointWriter
 from synod.metadata.tracking.upload.recovery import spooled_runs
 from tests.unit.metadata.flaky import Flaky
 
-from .test_attempts import by_attempt, log_steps, pairs, read_state
-from .test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
+from .attempts_support import by_attempt, log_steps, pairs, read_state
+from .requeue_support import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.heavy
 

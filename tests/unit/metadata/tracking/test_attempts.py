@@ -14,31 +14,17 @@ import synod
 from synod.cli.md.attempts import attempts
 from synod.metadata import InvalidValue, NotFound, WrongState, fluent
 from synod.metadata.attempts import notes as attempt_notes
-from synod.metadata.check import check
 from synod.metadata.model import now_ms
 from synod.metadata.tracking.recorder import Recorder
 from tests.unit.metadata.flaky import Flaky
+from tests.unit.metadata.tracking.attempts_support import by_attempt, log_steps, pairs, read_state
 
-from .test_media import log_shade, shades
-from .test_requeue import PREEMPTED, job, local_store, log, losses  # noqa: F401 - fixtures
+from .media_support import log_shade, shades
+from .requeue_support import PREEMPTED, job, local_store, log, losses  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.heavy
 
 # ruff: noqa: F811
-
-
-def pairs(points):
-    return [(point.step, point.value) for point in points]
-
-
-def log_steps(run, steps, value, name="loss"):
-    for step in steps:
-        run.log_metrics({name: value}, step=step)
-    return run
-
-
-def by_attempt(md, run, name="loss"):
-    return [pairs(md.attempt_metrics(run, each.number).get(name, ())) for each in md.attempts(run)]
 
 
 @pytest.mark.parametrize("layout", [2, 3])
@@ -189,14 +175,6 @@ def write_spools(job, monkeypatch, directory, seed):
         for step in choice([[None] * 3, [None, None, 1, None], [0, 2, 4], [5, 5]]):
             run.log_metrics({choice(["loss", "loss", "acc"]): next(values)}, step=step)
         run.finish(choice([PREEMPTED, None]))
-
-
-async def read_state(job, store):
-    md = synod.AsyncMetadata(store, prefix=job.prefix)
-    (run,) = await md.find("synod.run")
-    assert not (await check(store, prefix=job.prefix)).faults
-    history = [(each.state, await md.attempt_metrics(run, each.number)) for each in await md.attempts(run)]
-    return {curve.metric: curve.points for curve in await md.curves([run])}, history
 
 
 @pytest.mark.parametrize("seed", range(4))

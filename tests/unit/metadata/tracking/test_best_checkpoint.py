@@ -3,38 +3,21 @@
 import random
 
 import pytest
-from click.testing import CliRunner
 
 import synod
-from synod.cli.md.group import md as md_command
 from synod.metadata.tracking.artifacts.files import StorageUnreachable
-from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.tracking.best_checkpoint_support import BEST, command, contents, save, where
+from tests.unit.metadata.tracking.checkpoint_order_support import next_millisecond
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+
+__all__ = ["save"]
 
 # ruff: noqa: F811
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
 
 LOSSES = (0.9, 0.1, 0.5, 0.7)
-BEST = {"keep": 1, "keep_best": {"val": "min"}}
 WAYS = {"online": {}, "background": {"background": True}, "spool": {}}
-
-
-@pytest.fixture
-def save(tmp_path):
-    def save(run, content, **options):
-        (path := tmp_path / "weights").write_text(str(content))
-        return run.log_model(path, "net", properties={"content": content}, **options)
-
-    return save
-
-
-def contents(job, **options):
-    return [version.custom["content"] for version in job.md.model_versions("net", **options)]
-
-
-def command(job, *arguments):
-    return CliRunner().invoke(md_command, [*arguments, "--endpoints", job.store.url, "--prefix", job.prefix])
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -329,10 +312,6 @@ def test_a_detached_attempt_takes_what_was_cut_off_with_its_lineage(job, save):
         ("4", False, "pre 3"),
     ]
     assert {detached.id, data.id} < job.md.lineage(moved[0], direction="up").nodes.keys()
-
-
-def where(job):
-    return {"endpoints": job.store.url, "prefix": job.prefix}
 
 
 def test_long_names_of_metrics_stay_within_the_width_of_the_table(job, save):

@@ -21,8 +21,9 @@ from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from synod.metadata.transfer.exporter import export
 from synod.metadata.transfer.importer import import_records
 from tests.support.trainings import TIMEOUT_S
-from tests.unit.metadata.maintenance.test_restore import call
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.maintenance.restore_support import call
+from tests.unit.metadata.tracking.checkpoint_order_support import next_millisecond
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
 
@@ -150,12 +151,6 @@ def log_model(run, tmp_path, *labels):
         run.log_model(weights, "net", aliases="prod", properties={"label": label})
     run.finish()
     next_millisecond()
-
-
-def next_millisecond():
-    began = now_ms()
-    while now_ms() == began:
-        pass
 
 
 @pytest.mark.parametrize("change", ["log", "move", "remove"])

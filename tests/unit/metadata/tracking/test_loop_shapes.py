@@ -30,8 +30,8 @@ from tests.support.loop_shapes import (
     without,
 )
 from tests.support.releases import LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, PREVIOUS, environment_of, released_sources
-from tests.unit.metadata.tracking.test_best_checkpoint import BEST, command, contents, save  # noqa: F401 - a fixture
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.tracking.best_checkpoint_support import BEST, command, contents, save  # noqa: F401 - a fixture
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -1,6 +1,5 @@
 """`Run.log` with images, figures, tables and histograms: their files, and their way through the spool."""
 
-import io
 import json
 import math
 import pickle
@@ -17,8 +16,9 @@ from synod.metadata.attempts import media
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.artifacts.media import MediaEncoder
 from synod.metadata.tracking.upload.recovery import spooled_runs
-from tests.unit.metadata.tracking.test_file_uploads import md, storage, sync
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store
+from tests.unit.metadata.tracking.file_uploads_support import md, storage, sync
+from tests.unit.metadata.tracking.media_support import decode, log_shade, logged, shades
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store
 
 pytestmark = pytest.mark.heavy
 
@@ -30,26 +30,6 @@ PIXELS = np.arange(0, 240, 8, dtype="uint8").reshape(2, 5, 3)
 def encode(value):
     warnings = []
     return [file.content for file in MediaEncoder("key", 0, 0, warnings.append).encode(value)], warnings
-
-
-def decode(content):
-    return np.asarray(PIL.Image.open(io.BytesIO(content)))
-
-
-def logged(md, run):
-    """Return the key, step and content of a run's media, in that order."""
-    names = {parse_media_name(path): file for path, file in md.files(run).items() if parse_media_name(path)}
-    return [(name.key, name.step, fetch_files(names[name], None, None).read_bytes()) for name in sorted(names)]
-
-
-def shades(md, run):
-    return [(step, int(decode(content)[0, 0])) for _, step, content in logged(md, run)]
-
-
-def log_shade(run, shade, steps):
-    for step in steps:
-        run.log({"sample": np.full((2, 2), shade, "uint8")}, step=step)
-    return run
 
 
 def test_one_call_takes_every_kind_of_value(md, caplog):

@@ -6,8 +6,8 @@ import pytest
 
 import synod
 from tests.formats.releases.__main__ import run_command
-from tests.unit.metadata.maintenance.test_restore import add, curve, move, records_of
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, Job, job, local_store, log  # noqa: F401 - fixtures
+from tests.unit.metadata.maintenance.restore_support import add, curve, move, records_of
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, Job, job, local_store, log  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
 

@@ -15,8 +15,8 @@ import synod
 from replica.client import Store
 from synod.metadata.assets.media_names import parse_media_name
 from tests.support.trainings import TIMEOUT_S
-from tests.unit.metadata.tracking.test_best_checkpoint import command, save, where  # noqa: F401 - a fixture
-from tests.unit.metadata.tracking.test_requeue import job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.tracking.best_checkpoint_support import command, save, where  # noqa: F401 - a fixture
+from tests.unit.metadata.tracking.requeue_support import job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

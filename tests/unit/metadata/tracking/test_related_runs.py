@@ -12,17 +12,14 @@ from synod.metadata.attempts import creation
 from synod.metadata.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.mlflow.store import MlflowStore
 from synod.metadata.space.executor import PlanExecutor
-from tests.unit.metadata.maintenance.test_restore import call
-from tests.unit.metadata.tracking.test_best_checkpoint import command, where
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
+from tests.unit.metadata.maintenance.restore_support import call
+from tests.unit.metadata.tracking.best_checkpoint_support import command, where
+from tests.unit.metadata.tracking.related_runs_support import shown
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
-
-
-def shown(md, run):
-    return {curve.metric: [point.value for point in curve.points] for curve in md.curves([run], shared=True)}
 
 
 def family(job):

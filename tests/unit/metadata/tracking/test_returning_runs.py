@@ -15,8 +15,8 @@ from synod.metadata.lifecycle.states import reclaim_run
 from synod.metadata.mlflow import MlflowStore
 from synod.metadata.model import DELETED_PROPERTY, is_deleted
 from synod.metadata.storage.keys import Keys
-from tests.unit.metadata.space.test_interleavings import Interleaved
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.space.interleavings_support import Interleaved
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
 

@@ -13,8 +13,8 @@ from synod.metadata.model import now_ms
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.artifacts.files import StorageUnreachable
 from synod.metadata.tracking.upload.late_models import OutputRegistrar
-from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
-from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.tracking.checkpoint_order_support import next_millisecond
+from tests.unit.metadata.tracking.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -1,0 +1,3 @@
+"""The helpers that `test_index` shares with other tests."""
+
+SEARCH = "/api/2.0/mlflow/runs/search"
