@@ -60,21 +60,24 @@ bench: $(VENV)/.stamp-demo ## five Paxos variants in containers, on a shaped net
 
 # Every test module is in one area.
 AREAS := protocols store network deploy metadata tracking console datasets bench project
-TESTS_protocols := $(addprefix tests/,unit/consensus unit/driver unit/verification simulation)
-TESTS_store := $(addprefix tests/,unit/kv unit/storage unit/node integration/node formats store_simulation)
-TESTS_network := $(foreach name,client rpc transport gateways,tests/unit/$(name) tests/integration/$(name))
-TESTS_deploy := $(addprefix tests/,unit/deploy integration/deploy integration/access faults)
-TESTS_metadata := $(filter-out %/tracking,$(patsubst %/__init__.py,%,$(wildcard tests/unit/metadata/*/__init__.py))) \
+packages = $(wildcard $(foreach name,$(1),tests/unit/$(name) tests/integration/$(name)))
+TRACKING := $(addprefix tests/unit/metadata/,attempts scores tracking)
+TESTS_protocols := $(call packages,consensus driver simulation verification) tests/simulation
+TESTS_store := $(call packages,backup kv node peering storage) tests/formats tests/store_simulation
+TESTS_network := $(call packages,client gateways rpc transport wire)
+TESTS_deploy := $(call packages,access complete_backup deploy) tests/faults
+TESTS_metadata := $(filter-out $(TRACKING),$(patsubst %/__init__.py,%,$(wildcard tests/unit/metadata/*/__init__.py))) \
 	$(wildcard tests/unit/metadata/test_*.py) tests/counts
-TESTS_tracking := $(addprefix tests/,unit/metadata/tracking integration/metadata integration/frameworks model laws)
-TESTS_console := $(addprefix tests/,unit/console integration/console integration/mlflow integration/storage)
-TESTS_datasets := tests/unit/datasets
-TESTS_bench := tests/unit/bench tests/integration/bench
-TESTS_project := $(wildcard tests/unit/test_*.py tests/integration/test_*.py) tests/last_release
+TESTS_tracking := $(TRACKING) $(call packages,integrations) tests/integration/metadata tests/model tests/laws
+TESTS_console := $(call packages,console)
+TESTS_datasets := $(call packages,datasets)
+TESTS_bench := $(call packages,bench)
+TESTS_project := $(call packages,cli files replica system text) tests/golden tests/last_release tests/repository
 
-TESTS_quick := $(addprefix tests/unit/,consensus driver kv node gateways transport storage/test_log.py \
-	$(foreach name,objects assets runs metrics queries promotions,metadata/test_$(name).py) \
-	test_golden.py test_promises.py test_documentation.py)
+TESTS_quick := $(addprefix tests/unit/,consensus driver kv node peering gateways transport storage/log/test_log.py \
+	$(addprefix metadata/,objects/test_objects.py assets/test_assets.py assets/test_promotions.py \
+	lifecycle/test_runs.py query/test_metrics.py query/test_queries.py)) \
+	tests/golden tests/repository/test_promises.py tests/repository/test_documentation.py
 
 # The tests that need only Python and loopback. The marker `heavy` divides them; an area has both kinds.
 MARKERS := not slow and not peers and not emulator and not docker
@@ -136,8 +139,8 @@ lowest: ## the tests of node, client, RPC and storage with the lowest releases t
 	"$(PYTHON)" scripts/lowest.py > .venv-lowest/constraints.txt
 	.venv-lowest/bin/pip install -q -c .venv-lowest/constraints.txt -e ".[test,certs,console,load]"
 	.venv-lowest/bin/python -m pytest -n 2 -m "not slow and not emulator and not docker" \
-		tests/unit/node tests/unit/client tests/unit/rpc tests/unit/storage tests/integration/node/test_process.py \
-		tests/integration/node/test_metrics.py $(PYTEST_ARGS)
+		tests/unit/node tests/unit/client tests/unit/rpc tests/unit/storage tests/integration/node/process/test_process.py \
+		tests/integration/node/telemetry/test_metrics.py $(PYTEST_ARGS)
 
 .PHONY: constraints
 constraints: $(VENV)/.stamp-constraints ## move the tested versions of all dependencies to the newest; then run .ci/run
@@ -151,6 +154,7 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, 
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
 	$(BIN)/python scripts/docs_reference.py --check
+	$(BIN)/python scripts/check_tests.py
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py
 

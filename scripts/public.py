@@ -1,7 +1,7 @@
 """List the public surface: names, signatures, commands, flags, routes, metrics, and fields of files and messages.
 
-``python scripts/public.py FILE`` writes the listing of this version. ``tests/unit/test_promises.py`` checks each later
-version against the released listings. Public means: exported by a package's ``__init__``, imported or run in the
+``python scripts/public.py FILE`` writes the listing of this version. ``tests/repository/test_promises.py`` checks each
+later version against the released listings. Public means: exported by a package's ``__init__``, imported or run in the
 manual, a command, an entry point, a console route, a metric, or a field of a gRPC contract or a configuration file.
 """
 

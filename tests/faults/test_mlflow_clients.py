@@ -14,7 +14,7 @@ from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.nodes import eventually
 from tests.support.proxies import load_balancer, needs_nginx
 
-PROGRAMS = Path(__file__).parents[1] / "integration/mlflow/programs"
+PROGRAMS = Path(__file__).parents[1] / "integration/console/mlflow/programs"
 CLIENTS, KILLS = 16, 4
 ENVIRONMENT = {"MLFLOW_ENABLE_ASYNC_TRACE_LOGGING": "false"}  # feedback needs its trace
 

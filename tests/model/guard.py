@@ -51,13 +51,13 @@ REASONS = {
         Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
         POST runs/log-inputs
     """,
-    "it reads or copies attempts and forks; see tests/unit/metadata/tracking/test_attempts.py": """
+    "it reads or copies attempts and forks; see tests/unit/metadata/attempts/test_attempts.py": """
         Metadata.attempt_metrics, Metadata.attempts, Metadata.detach_attempt, Metadata.fork_source, Metadata.forks,
         Metadata.shared_metrics, md attempts
     """,
     "it does what the form runs/move does; tests/laws/test_survivors.py has all three": "Metadata.move_run, md move",
     "it is the command for a call that has a rule in tests/model/copies": "md backup, md import, md restore",
-    "it moves or converts a whole store; see tests/unit/metadata/maintenance": """
+    "it moves or converts a whole store; see tests/unit/metadata/backup": """
         Metadata.relocate, Metadata.upgrade, md relocate, md takeover, md upgrade
     """,
     "it writes a tag or a parameter that only MLflow's API reads; see tests/unit/metadata/mlflow": """
@@ -74,13 +74,13 @@ REASONS = {
         md root, PUT /api/synod/files/content, DELETE /api/synod/files/content
     """,
     "it ends a whole store; see tests/integration/access/test_team_removal.py": "DELETE /api/synod/files/team",
-    "it writes a URL that only the console's menu reads; see tests/unit/console/test_sweeps.py": """
+    "it writes a URL that only the console's menu reads; see tests/unit/console/tables/test_sweeps.py": """
         POST /change/views/save, POST /change/views/delete
     """,
     "it needs several credentials; see tests/integration/access/test_protected_aliases.py": """
         Metadata.protect, Metadata.unprotect, form protect, form unprotect, md protect-alias, md protect-stage
     """,
-    "it is the form for Metadata.detach_attempt; see tests/unit/console/test_attempts.py": "form detach-attempt",
+    "it is the form for Metadata.detach_attempt; see tests/unit/console/pages/test_attempts.py": "form detach-attempt",
     "it needs an S3 server; see tests/integration/console/test_s3_artifacts.py": """
         POST mpu/create/{directory}, POST mpu/complete/{directory}, POST mpu/abort/{directory}
     """,

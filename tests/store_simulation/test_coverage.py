@@ -35,7 +35,7 @@ EXCUSED = {
         "Maintenance": "Alarm",
         "Admin": "SetRetention SetArtifactRoot RecordBackup RecordFindings",
     },
-    "A restore starts another cluster. tests/integration/node/test_restore_order.py searches those.": {
+    "A restore starts another cluster. tests/integration/backup/test_restore_order.py searches those.": {
         "Maintenance": "Snapshot",
         "Admin": "Backup",
     },

@@ -5,7 +5,7 @@ from enum import Flag, auto
 from replica.kv import operations as kv
 from replica.kv.auth.records import Permission, Token
 from tests.support.mlflow_routes import READS, WRITES
-from tests.unit.console.page_budgets_support import MEDIA_PAGES, PAGES
+from tests.unit.console.pages.page_budgets_support import MEDIA_PAGES, PAGES
 
 
 class Right(Flag):

@@ -8,7 +8,7 @@ import pytest
 from replica.client import Unsupported, connect_async
 from replica.node.availability import Condition
 from replica.node.clients import id_tokens
-from tests.integration.node.auth_support import secure
+from tests.integration.node.clients.auth_support import secure
 from tests.support.nodes import eventually, nodes
 from tests.support.oidc import CLIENT_ID
 

@@ -8,7 +8,7 @@ from replica.client import PermissionDenied
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
 from synod.metadata import AsyncMetadata
-from tests.integration.node.auth_support import secure, single, synod
+from tests.integration.node.clients.auth_support import secure, single, synod
 from tests.integration.node.security_support import client
 from tests.support.etcd_auth import UsersClient, cheapen_password_hashes
 

@@ -6,8 +6,8 @@ from replica.access.teams import team_prefix
 from synod.console.mlflow.index_warmup import IndexWarmer
 from synod.metadata import AsyncMetadata
 from tests.integration.access.teams_console_support import ANN, BOB, bearer, site
-from tests.unit.console.index_support import SEARCH
-from tests.unit.console.index_warmup_support import add_runs, warming
+from tests.unit.console.stores.index_support import SEARCH
+from tests.unit.console.stores.index_warmup_support import add_runs, warming
 from tests.unit.metadata.index.engine_support import until
 
 pytestmark = pytest.mark.heavy

@@ -43,7 +43,7 @@ from tests.support.etcd_auth import UsersClient, path_of, request_of
 from tests.support.mlflow_routes import SAMPLES, Scenario, served_routes
 from tests.support.nodes import nodes
 from tests.support.sweeps import sweep
-from tests.unit.console.page_budgets_support import log_media
+from tests.unit.console.pages.page_budgets_support import log_media
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(600)]
 

@@ -17,7 +17,7 @@ from replica.node.config.fields import OidcConfig
 from replica.rpc import Channel, Status
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.access.single_sign_on_support import secured, settings_of, sign_in, slow_machine
-from tests.integration.node.auth_support import synod
+from tests.integration.node.clients.auth_support import synod
 from tests.integration.node.security_support import client
 from tests.support.etcd_auth import UsersClient
 from tests.support.nodes import eventually, state_of

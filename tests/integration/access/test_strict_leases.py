@@ -7,7 +7,7 @@ from replica.kv import operations as kv
 from replica.kv.auth import rights
 from replica.rpc import Channel, Status
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.node.auth_support import secure, single, synod
+from tests.integration.node.clients.auth_support import secure, single, synod
 from tests.integration.node.security_support import client
 from tests.support.etcd_auth import UsersClient
 

@@ -16,7 +16,7 @@ from synod.metadata.teams import usage
 from tests.support.mlflow_routes import API, NATIVE
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.team_site import team_site
-from tests.unit.metadata.maintenance.support import files_in, train
+from tests.unit.metadata.backup.support import files_in, train
 
 VISION = team_prefix("vision")
 

@@ -25,7 +25,7 @@ from tests.integration.console.support import served
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.mlflow_routes import API, NATIVE, Scenario
 from tests.support.s3 import BUCKET, s3_server
-from tests.unit.console.page_budgets_support import log_media
+from tests.unit.console.pages.page_budgets_support import log_media
 
 __all__ = ["site"]
 

@@ -12,7 +12,7 @@ from replica.kv.batches import encode_operations
 from replica.kv.operations import Get, Put
 from replica.rpc import arrival
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, Read, Run
-from tests.integration.node.stream_forwarding_support import behind_nat, follower_address
+from tests.integration.node.clients.stream_forwarding_support import behind_nat, follower_address
 from tests.support.nodes import nodes
 
 pytestmark = pytest.mark.heavy

@@ -9,7 +9,7 @@ import pytest
 from replica.client import Unauthenticated, connect_async
 from replica.client.artifact_roots import RootRecord, read_root, write_root
 from replica.client.transport.grpc import GrpcPort
-from tests.integration.node.stream_forwarding_support import behind_nat, write_tokens
+from tests.integration.node.clients.stream_forwarding_support import behind_nat, write_tokens
 from tests.support.nodes import eventually, free_addresses
 from tests.support.relays import relay
 

@@ -8,8 +8,8 @@ import pytest
 from deploy import Cluster
 from deploy.security.certificates import CertificateAuthority
 from replica.client import connect, connect_async
+from tests.integration.node.clients.stream_forwarding_support import behind_nat, follower_address, write_tokens
 from tests.integration.node.security_support import client_tls, start
-from tests.integration.node.stream_forwarding_support import behind_nat, follower_address, write_tokens
 from tests.support.nodes import nodes
 from tests.support.releases import LAST_AT_LEVEL_3, released_sources, using_release
 

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from replica.client import SynodError, connect_async
-from tests.integration.node.stream_forwarding_support import behind_nat
+from tests.integration.node.clients.stream_forwarding_support import behind_nat
 from tests.support.nodes import eventually, free_addresses
 from tests.support.relays import relay
 

@@ -8,7 +8,7 @@ import pytest
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from tests.integration.console.support import BROWSER_MARKS, served
-from tests.unit.console.results_first_support import COUNTERS, RESULTS
+from tests.unit.console.pages.results_first_support import COUNTERS, RESULTS
 
 pytestmark = [*BROWSER_MARKS, pytest.mark.peers]
 

@@ -12,7 +12,7 @@ from tests.support.mlflow import mlflow_python, run_script
 
 pytestmark = [*BROWSER_MARKS, pytest.mark.slow]
 
-PROGRAM = Path(__file__).parents[1] / "mlflow/programs/fill_for_ui.py"
+PROGRAM = Path(__file__).parent / "mlflow/programs/fill_for_ui.py"
 SCREENSHOTS = Path(__file__).parents[3] / "build/mlflow-ui"
 
 OPTIONAL_CALLS = re.compile(r"mlflow/(assistant/|users/current)|/mlflow-link|/synod/runs\b")

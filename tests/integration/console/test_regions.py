@@ -17,7 +17,7 @@ from replica.node.startup import format_data_directory
 from replica.transport import LinkFault
 from synod.console import Settings, create_app
 from tests.integration.client.nearby_reads_support import DistantPort
-from tests.integration.node.leader_region_support import synod
+from tests.integration.node.leader.leader_region_support import synod
 from tests.support.nodes import LONG_ELECTION_TIMEOUTS, eventually, nodes, state_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

@@ -11,9 +11,9 @@ from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from tests.integration.console.plots_support import PLOT, drag_across_plot
 from tests.integration.console.support import BROWSER_MARKS, served
-from tests.integration.tutorials_support import blocks
-from tests.unit.console.attempts_support import resumed_run
-from tests.unit.console.sweeps_support import log_sweep
+from tests.repository.tutorials_support import blocks
+from tests.unit.console.pages.attempts_support import resumed_run
+from tests.unit.console.tables.sweeps_support import log_sweep
 
 pytestmark = [pytest.mark.peers, *BROWSER_MARKS]
 

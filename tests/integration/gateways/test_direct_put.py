@@ -8,7 +8,7 @@ from replica.consensus.interface import Yield
 from replica.rpc import Channel, RpcError
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.node.membership_support import change
+from tests.integration.node.administration.membership_support import change
 from tests.support.etcd import call
 from tests.support.nodes import LONG_ELECTION_TIMEOUTS, nodes
 

@@ -13,7 +13,7 @@ from replica.transport.links import PeerLink
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.gateways.forwarding_support import QueueReceiver
-from tests.integration.node.membership_support import change
+from tests.integration.node.administration.membership_support import change
 from tests.integration.node.security_support import client_tls, start
 from tests.support.etcd import call
 from tests.support.nodes import nodes

@@ -10,7 +10,7 @@ from replica.kv.features import SUPPORTED_LEVEL
 from replica.transport import links
 from tests.support.nodes import WAIT_TIMEOUT_S, eventually, free_addresses, nodes
 
-from .membership_support import change
+from .administration.membership_support import change
 
 pytestmark = pytest.mark.heavy
 

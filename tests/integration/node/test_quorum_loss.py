@@ -10,7 +10,7 @@ from replica.kv.history_origin import REVISION_GAP
 from replica.storage.quorum_loss import force_new_cluster
 from tests.support.nodes import eventually, nodes
 
-from .membership_support import change
+from .administration.membership_support import change
 
 pytestmark = pytest.mark.heavy
 

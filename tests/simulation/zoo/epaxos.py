@@ -22,7 +22,7 @@ CAUGHT_BY = {
 
 SCRIPTED_ONLY = {"forgotten proposal meets nothing"}
 """Needs peers to recover a leader's lost proposal before the leader does, which hundreds of seeds do not produce. A
-scripted test in `tests.unit.consensus.test_epaxos` covers it.
+scripted test in `tests.unit.consensus.epaxos.test_epaxos` covers it.
 """
 
 SHORT_RECOVERY = {"single-ballot recovery"}

@@ -1,4 +1,4 @@
-"""Tests whose replicas fail in every way. `tests.integration.test_replica_logs` runs them in a pytest of their own."""
+"""Tests whose replicas fail in every way. `tests.repository.test_replica_logs` runs them in a pytest of their own."""
 
 import asyncio
 import fcntl

@@ -10,7 +10,7 @@ from synod.metadata.lifecycle.trash import cause_of
 from synod.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
 from synod.metadata.transfer import export, import_records
 from tests.support.space import train
-from tests.unit.console.deletion_support import api, root  # noqa: F401 - a fixture
+from tests.unit.console.editing.deletion_support import api, root  # noqa: F401 - a fixture
 
 
 @pytest.fixture

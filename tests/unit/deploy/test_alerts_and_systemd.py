@@ -18,7 +18,7 @@ import yaml
 from replica.node import errors
 from replica.node.config import load_config
 from replica.node.telemetry.health_state import Check
-from tests.integration.node.metrics_support import documented
+from tests.integration.node.telemetry.metrics_support import documented
 from tests.support.commands import parse_command
 
 DEPLOY = Path(__file__).parents[3] / "deploy"

@@ -8,7 +8,7 @@ from replica.kv.layout import CorruptState
 from replica.kv.long_keys import CHUNK_BYTES, LONG_KEYS, ROW_BYTES, LongKeyReader, LongKeyStore
 from replica.kv.memory import MemoryStore
 from tests.support.sweeps import sweep
-from tests.unit.storage.stack_support import take_snapshot
+from tests.unit.storage.state.stack_support import take_snapshot
 from tests.unit.storage.support import new_storage, opened
 
 TABLES = ("a", "b")

@@ -10,8 +10,8 @@ from synod.datasets.detection import Detector, detect, read_table
 from synod.datasets.detection.gate import check_constraints
 from synod.datasets.detection.notation import Notation
 from tests.support.docs import DOCS
-from tests.unit.datasets.content.cli_support import run
-from tests.unit.datasets.content.type_advice_support import encode
+from tests.unit.cli.datasets.cli_support import run
+from tests.unit.datasets.content.connectors.type_advice_support import encode
 
 __all__ = ["run"]
 

@@ -20,7 +20,7 @@ from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.syntax import Field
 from tests.support.rounds import Meter
-from tests.unit.console.mlflow_rounds_support import twin
+from tests.unit.console.mlflow.rounds_support import twin
 from tests.unit.metadata.index.engine_support import names, until
 
 pytestmark = pytest.mark.heavy

@@ -12,7 +12,7 @@ from synod.metadata.mlflow import MlflowStore
 from synod.metadata.mlflow.entities import Metric, Pair
 from tests.formats.metadata.__main__ import RUNS
 from tests.unit.metadata.flaky import Flaky
-from tests.unit.metadata.metrics_support import ARCHIVES
+from tests.unit.metadata.query.metrics_support import ARCHIVES
 
 pytestmark = pytest.mark.heavy
 

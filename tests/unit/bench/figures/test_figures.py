@@ -1,0 +1,206 @@
+"""`make figures`: its refusals, its saved results, and the regions that it rewrites."""
+
+import argparse
+import json
+import runpy
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import msgspec
+import pytest
+
+from bench.figures import conditions, micro_tables, pages, suite_tables
+from bench.figures.conditions import FiguresError
+from bench.figures.markdown import REGION, fill_regions
+from bench.figures.plan import PLAN, Measurement
+from bench.figures.runner import Runner
+from bench.figures.saved import RECORD, Record, read_saved
+from bench.results import estimate
+from bench.runs.image import BENCH_IMAGE
+from bench.suites.config import load_suite
+from tests.support.commands import parse_command
+
+ROOT = Path(__file__).parents[4]
+PAGE = (
+    "before\n<!-- figures: keys -->\nstale\n<!-- /figures -->\n<!-- figures: provenance -->\n<!-- /figures -->\nafter\n"
+)
+KEYS = {"load": 20, "restart": 1, "replace": 2, "backup": 4.25, "disk": 2, "memory": 300}
+PRINTS = Measurement("prints", 100, "python -c 'print([1])'", "")
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    """A clean checkout, an optimised interpreter and an idle machine."""
+    root = tmp_path / "checkout"
+    (root / "docs/reference").mkdir(parents=True)
+    for page in pages.PAGES:
+        (root / page).write_text(PAGE)
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
+    for arguments in (["init"], ["add", "."], ["commit", "-m", "pages"]):
+        subprocess.run([*git, *arguments], cwd=root, check=True, capture_output=True)
+    monkeypatch.setitem(conditions.sysconfig.get_config_vars(), "CONFIG_ARGS", "'--enable-optimizations'")
+    monkeypatch.setattr(conditions.psutil, "cpu_percent", lambda **_: [2.0, 3.0])
+    return root
+
+
+def save(directory, name="keys", output=KEYS, **changes):
+    record = Record(
+        command="measure", commit="abc", platform="CPython", versions={}, started="", seconds=1, trial=False
+    )
+    (directory / name).mkdir()
+    (directory / name / RECORD).write_bytes(msgspec.json.encode(msgspec.structs.replace(record, **changes)))
+    (directory / name / "stdout").write_text(json.dumps(output))
+    return read_saved(directory)
+
+
+@pytest.mark.parametrize("reason", ["busy", "uncommitted", "not an optimised build"])
+def test_only_a_trial_runs_under_bad_conditions(checkout, tmp_path, monkeypatch, reason):
+    if reason == "busy":
+        monkeypatch.setattr(conditions.psutil, "cpu_percent", lambda **_: [20.0, 30.0])
+    elif reason == "uncommitted":
+        (checkout / "new.py").touch()
+    else:
+        monkeypatch.setitem(conditions.sysconfig.get_config_vars(), "CONFIG_ARGS", "'--enable-shared'")
+        monkeypatch.setattr(sys, "base_prefix", "/opt/python")
+    with pytest.raises(FiguresError, match=reason):
+        Runner(root=checkout, directory=tmp_path).run([PRINTS])
+    assert not read_saved(tmp_path)
+    assert Runner(root=checkout, directory=tmp_path, trial=True).run([PRINTS]) == []
+
+
+@pytest.mark.parametrize(
+    "suite", ["variants", str(Path(conditions.__file__).with_name("containers.toml"))], ids=["variants", "containers"]
+)
+def test_containers_are_measured_only_with_the_image_that_is_kept_current(suite):
+    assert {experiment.cluster.image for experiment in load_suite(suite).experiments} == {BENCH_IMAGE}
+
+
+def test_a_failed_measurement_does_not_stop_the_next(checkout, tmp_path, monkeypatch):
+    monkeypatch.setattr("bench.figures.runner.CLEANUP_TIMEOUT_S", 0)
+    (checkout / "README.md").write_text("rendered earlier")
+    fails = Measurement("fails", 100, "python -c 'raise SystemExit(3)'", "")
+    hangs = Measurement("hangs", 0, "python -c 'import signal; signal.pause()'", "")
+    runner = Runner(root=checkout, directory=tmp_path, generated=pages.PAGES)
+    assert runner.run([fails, hangs, PRINTS]) == ["fails", "hangs"]
+    saved = read_saved(tmp_path)
+    assert [result.record.error for result in saved.values()] == ["exit status 3", "timed out after 0 s", ""]
+    assert saved["prints"].output == [1]
+
+
+def test_rendering_changes_only_the_regions_and_is_idempotent(checkout, tmp_path):
+    saved, texts = save(tmp_path), set()
+    for _ in range(2):
+        pages.render(saved, checkout, checkout)
+        texts.add((checkout / "README.md").read_text())
+    [text] = texts
+    assert "| `synod backup`, s | 4.25 |" in text
+    assert REGION.sub("", text) == REGION.sub("", PAGE)
+
+
+@pytest.mark.parametrize("changes", [{"error": "exit status 1"}, {"output": {}}])
+def test_a_region_without_a_result_loses_its_old_figures(checkout, tmp_path, changes):
+    problems = pages.render(save(tmp_path, **changes), checkout, checkout)
+    assert any(problem.startswith("keys has") for problem in problems)
+    assert f"keys -->\n\n{pages.NOT_MEASURED}\n\n<!--" in (checkout / "README.md").read_text()
+
+
+@pytest.mark.parametrize(("changes", "reason"), [({"trial": True}, "trial"), ({"commit": "def"}, "--mixed")])
+def test_trials_and_mixed_commits_stay_out_of_the_manual(checkout, tmp_path, changes, reason):
+    save(tmp_path)
+    with pytest.raises(FiguresError, match=reason):
+        pages.render(save(tmp_path, "tls", **changes), checkout, checkout)
+    assert (checkout / "README.md").read_text() == PAGE
+
+
+def test_one_measurement_of_another_commit_rewrites_only_its_own_table(checkout, tmp_path):
+    others = "<!-- figures: tls -->\nkept\n<!-- /figures -->\n<!-- figures: summary -->\nkept\n<!-- /figures -->\n"
+    (checkout / "README.md").write_text(PAGE + others)
+    save(tmp_path, "tls")
+    problems = pages.render(save(tmp_path, commit="def"), checkout, checkout, only=["keys"])
+    text = (checkout / "README.md").read_text()
+    assert "| `synod backup`, s | 4.25 |" in text
+    assert "at commit `def`" in text
+    assert text.endswith("<!-- figures: provenance -->\n<!-- /figures -->\nafter\n" + others)
+    [problem] = problems
+    assert problem.startswith("the region summary keeps its earlier figures: it also needs etcd")
+
+
+def test_an_unclosed_region_swallows_no_prose():
+    page = PAGE.replace("<!-- /figures -->", "prose", 1)
+    assert fill_regions(page, {"keys": "new"}) == page
+
+
+def test_the_page_shows_every_measurement_once():
+    regions = [match[2] for match in REGION.finditer((ROOT / "docs/reference/performance.md").read_text())]
+    assert sorted(regions) == sorted([*pages.TABLES, "provenance", "failover"])
+    shown = [source for name in pages.TABLES for source in pages.SOURCES.get(name, (name,))]
+    assert sorted(shown) == sorted(measurement.name for measurement in PLAN)
+
+
+CONTROLS = [
+    ([99, 100, 101], "passed: 1.00×"),
+    ([80, 100, 125], "**failed**: 1.02×"),
+    ([114, 115, 116], "**failed**: 1.15×"),
+    ([84, 85, 86], "**failed**: 0.85×"),
+    ([100], "**failed**: too few runs"),
+]
+
+
+def point_of(target, in_flight, rates=(100, 100, 100), label=""):
+    point = MagicMock(label=label, value=in_flight, simulated=False, throughput=estimate(rates), memory_mb=1)
+    point.deployment.target, point.cpu_us.return_value = target, 1
+    point.figure.return_value = point.throughput
+    point.latency.return_value = SimpleNamespace(p50=1, p99=1)
+    point.usable = [MagicMock(repetition=index, summary=MagicMock(throughput=rate)) for index, rate in enumerate(rates)]
+    return point
+
+
+@pytest.mark.parametrize(("rates", "expected"), CONTROLS)
+def test_each_row_beside_etcd_shows_its_own_control_or_none(monkeypatch, rates, expected):
+    monkeypatch.setattr(suite_tables, "verdict", lambda *_: "")
+    points = [point_of(target, in_flight) for target in ("synod", "etcd", "bare") for in_flight in (1, 512)]
+    points.append(point_of("etcd", 1, rates, "control: etcd again"))
+    runs = [MagicMock(verdict=MagicMock(bad=False))]
+    etcd, own = (
+        MagicMock(experiments=[SimpleNamespace(name=name, title=name, values=[1, 512], points=points, runs=runs)])
+        for name in ("put", "own-client")
+    )
+    summary = pages._summary(etcd, own, MagicMock(output=KEYS))
+    assert (summary.count("| within the noise |"), "failed" in summary) == (4, False)
+    for text in (suite_tables.like_for_like(etcd), suite_tables.own_client(own)):
+        header, _, controlled, uncontrolled, *_ = text.splitlines()
+        assert f"| {expected}" in controlled
+        assert "| none |" in uncontrolled
+        assert {row.count("|") for row in text.splitlines()} == {header.count("|")}
+
+
+@pytest.mark.parametrize(
+    ("rates", "expected"),  # a microbenchmark's ratio is the geometric mean of its pairs
+    [CONTROLS[0], ([80, 100, 125], "**failed**: 1.00×"), *CONTROLS[2:4], ([100, 0, 0], "**failed**: too few runs")],
+)
+def test_each_row_of_the_watches_shows_the_control(rates, expected):
+    loads = {"baseline": [100] * 3, "watches": [50] * 3, "leases": [90] * 3, "control": rates}
+    output = {name: {"runs": [{"puts_per_s": rate, "p50_ms": 1} for rate in loads[name]]} for name in loads}
+    rows = micro_tables.watches(MagicMock(output=output)).splitlines()[2:]
+    assert [f"| {expected}" in row for row in rows] == [True, True]
+
+
+@pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
+@pytest.mark.parametrize("measurement", PLAN, ids=lambda measurement: measurement.name)
+def test_every_command_of_the_plan_parses(measurement, monkeypatch, tmp_path):
+    def parse_and_exit(parser, *_):
+        _, unknown = parser.parse_known_args(words[2:])
+        sys.exit(f"unknown: {unknown}")
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(argparse.ArgumentParser, "parse_args", parse_and_exit)
+    program, *words = shlex.split(f"{measurement.command} {measurement.trial}")
+    if program == "synod":
+        parse_command(words)
+    else:
+        with pytest.raises(SystemExit, match=r"unknown: \[\]"):
+            runpy.run_module(words[1], run_name="__main__")
