@@ -2,6 +2,7 @@
 
 import os
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,10 @@ pytest_plugins = [
     "tests.support.selection",
     "tests.support.worker_tuning",
 ]
+
+# A failed assertion in a shared helper shows its values, as one in a test does.
+for _path in Path(__file__).parent.rglob("*_support.py"):
+    pytest.register_assert_rewrite(".".join(_path.relative_to(Path(__file__).parents[1]).with_suffix("").parts))
 
 COSTLY_TIMEOUT_S = 900
 """A timeout only ends a test that hangs. Half a minute of CPU time takes several minutes on a slow, shared machine."""
