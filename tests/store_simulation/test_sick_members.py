@@ -380,3 +380,23 @@ async def test_an_overload_ends_logins_and_streams_with_an_error_that_clients_re
     assert await client.stream("ann", "LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7)).next() is Status.UNAVAILABLE
     with pytest.raises(RpcError, match="too many requests"):
         await client("ann", "LeaseGrant", TTL=5)
+
+
+@simulated
+async def test_a_half_closed_watch_returns_after_a_compaction():
+    cluster = await start_cluster(settings=THREADED)
+    node, store = cluster.followers[0], cluster.connect()
+    stream = await Client(node).watch(key=b"k")
+    stream._call.half_close()  # as every watch of the JSON API does
+    async with stalled(node):
+        await asyncio.sleep(1)
+        for _ in range(3):
+            await store.compact((await store.put("other", "")).revision)
+    await store.put("k", "")
+    assert (await stream.next()).events
+    assert node.engine.watches.count == 1
+    async with stalled(node):
+        stream = await Client(node).watch(key=b"k", start_revision=1)
+        stream._call.half_close()
+        assert (await stream.next()).canceled
+        assert await stream.next() is Status.OK

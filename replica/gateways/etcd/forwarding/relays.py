@@ -128,6 +128,7 @@ class WatchRelay:
         self._fragments: list[pb.WatchResponse] = []
         """Held until the last one, because the next member would send the whole revision again."""
         self._answered = asyncio.Event()
+        self._canceled = asyncio.Event()
 
     def begin(self, *, forwarded: bool) -> AsyncIterator[pb.WatchRequest]:
         self._tracking |= forwarded
@@ -151,7 +152,7 @@ class WatchRelay:
         while True:
             request = await anext(self._requests, None) if positions.unanswered is None else positions.unanswered
             if request is None:
-                return
+                break
             positions.unanswered = None
             if request.HasField("progress_request"):
                 positions.owes_progress = True
@@ -161,6 +162,10 @@ class WatchRelay:
                 self._answered.clear()
                 yield translated
                 await self._answered.wait()
+        # The client has half-closed, as JSON clients do. The attempt stays open, or no `checkpoint` could be sent.
+        while positions.watches:
+            self._canceled.clear()
+            await self._canceled.wait()
 
     def _with_explicit_id(self, request: pb.WatchRequest) -> pb.WatchRequest | None:
         """Return the request to send, or None if it would get no response."""
@@ -207,6 +212,7 @@ class WatchRelay:
     def _on_canceled(self, response: pb.WatchResponse) -> Sequence[pb.WatchResponse]:
         positions, request = self._positions, self._positions.unanswered
         positions.watches.pop(response.watch_id, None)
+        self._canceled.set()
         self._fragments = [each for each in self._fragments if each.watch_id != response.watch_id]
         if request == pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=response.watch_id)):
             positions.unanswered = None
