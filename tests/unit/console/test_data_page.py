@@ -233,3 +233,12 @@ async def test_findings_elsewhere_do_not_hide_a_package_and_are_not_read(console
     text = await page(console, await console.md.package("p", [rows, note]))
     assert "<td>shown</td>" in text
     assert "classified" not in text + await page(console, note)
+
+
+@pytest.mark.heavy
+async def test_the_columns_that_the_leak_check_left_out_are_named(console, tmp_path):
+    (directory := tmp_path / "splits").mkdir()
+    (directory / "train.csv").write_text("a,b,<y>\n1,2,0\n3,4,1\n")
+    (directory / "test.csv").write_text("a,b\n5,6\n")
+    version = await publish(console, data=directory, copy=True)
+    assert "<b>test</b> has no values in &lt;y&gt;, so it is compared" in await page(console, version)
