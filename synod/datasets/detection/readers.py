@@ -65,14 +65,14 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     table = table.with_floats((normalize_text(name), cells) for name, cells in floats.items())
     unparsed = frozenset(names if file_format in {"csv", "excel"} else ())
     table = replace(table, decimal=declared_decimal(given), unparsed=unparsed, missing=frozenset(given.missing or ()))
-    table = _with_file_values(table, stored, given)
+    table = _with_file_values(table, stored, given, partial(warn_about, path))
     return _as_delimited_text(table) if file_format == "csv" else table
 
 
-def _with_file_values(table: Table, stored: Any, options: ReadOptions) -> Table:
+def _with_file_values(table: Table, stored: Any, options: ReadOptions, warn: Warn) -> Table:
     """Add the stored and declared types of a file that is not published, and its nulls."""
     if stored is None:
-        table = replace(table, columns=tuple(_with_placeholders(each, table.missing) for each in table.columns))
+        table = replace(table, columns=tuple(_with_placeholders(each, options) for each in table.columns))
     else:
         table = with_arrow_values(table, stored)
     if not options.types or find_spec("pyarrow") is None:
@@ -80,15 +80,15 @@ def _with_file_values(table: Table, stored: Any, options: ReadOptions) -> Table:
     with extra("data"):
         from synod.datasets.detection.typed_values import with_declared_values
 
-    # The point of a stored number is no thousands separator, whatever the declared type.
-    columns = (each if each.floats else with_declared_values(each, options.types) for each in table.columns)
+    columns = (with_declared_values(each, options.types, warn) for each in table.columns)
     return replace(table, columns=tuple(columns))
 
 
-def _with_placeholders(column: Column, declared: frozenset[str]) -> Column:
+def _with_placeholders(column: Column, options: ReadOptions) -> Column:
     """Make the declared spellings null, and the placeholders that publishing makes null among numbers and dates."""
-    absent = compress(column.values, ~are_present(column.values))
-    return replace(column, nulls=declared | set(MISSING).intersection(absent))
+    is_typed = options.types.get(column.name, "string") != "string"
+    absent = column.values if is_typed else compress(column.values, ~are_present(column.values))
+    return replace(column, nulls=frozenset(options.missing or ()) | set(MISSING).intersection(absent))
 
 
 def read_columns(data: Data, names: list[str]) -> Table:

@@ -17,7 +17,8 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from synod.datasets.content.connectors.parsed_types import DECIMAL_MARKS, parse_column
-from synod.datasets.content.options import is_parsed_type
+from synod.datasets.content.options import Warn, is_parsed_type
+from synod.datasets.content.tables.declared_types import convert, describe_misreading
 from synod.datasets.content.tables.values import (
     category_order,
     is_narrow_float,
@@ -152,12 +153,22 @@ def with_values(column: Column, cells: Any, version: Any = None, name: str = "",
     return _with_typed(column, TypedValues(values, parsed_type, is_spelt))
 
 
-def with_declared_values(column: Column, types: Mapping[str, str]) -> Column:
-    """Parse a file's column as publishing would. It stays text if a cell does not fit, which may be the error."""
-    if is_parsed_type(kind := types.get(column.name, "")):
-        with suppress(pa.ArrowInvalid):
-            values = parse_column(pa.array(["" if each in column.nulls else each for each in column.values]), kind)
-            return _with_typed(column, TypedValues(values, kind, is_spelt=True))
+def with_declared_values(column: Column, types: Mapping[str, str], warn: Warn) -> Column:
+    """Convert a file's column as publishing would. It stays as it is if a cell does not fit, which may be the error."""
+    kind = types.get(column.name, "")
+    if column.typed is not None and ("%" in kind or kind in {"date32", "timestamp", "timestamptz"}):
+        cells = column.typed.array
+    elif is_parsed_type(kind) and not column.floats:  # the point of a stored number is no thousands separator
+        cells = pa.array(["" if each in column.nulls else each for each in column.values])
+    else:
+        return column
+    try:
+        if not (problem := describe_misreading(column.name, cells, kind)):
+            values = convert(column.name, cells, kind)
+            return _with_typed(column, TypedValues(values, kind if is_parsed_type(kind) else "", is_spelt=True))
+    except pa.ArrowException as error:
+        problem = str(error)
+    warn(f"{problem}. The declared type is ignored, so constraints on {column.name!r} may give wrong results")
     return column
 
 

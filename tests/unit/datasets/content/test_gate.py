@@ -6,6 +6,7 @@ import re
 import pandas as pd
 import pytest
 
+from synod.datasets.content import DataWarning
 from synod.datasets.detection import Detector, detect, read_table
 from synod.datasets.detection.gate import check_constraints
 from synod.datasets.detection.notation import Notation
@@ -101,3 +102,24 @@ def test_frames_and_files_keep_narrow_floats_and_ordered_categories(table, tmp_p
         found = detect(source, None, ["t1&GT(t1.a,'0.3')", "t1&GT(t1.b,'medium')", "t1&GT(t1.b,'m')"])
         assert [each.rows for each in found.violations] == [(2,), (2,), (1,)]
     assert ["'m' is none of the ordered categories" in each for each in caplog.messages] == [True] * 3
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "kind", "rule"),
+    [
+        ("t.csv", ["NA"], "int", "EQ(t1.x,'')"),
+        ("t.parquet", [1122024.0, None], "%d%m%Y", "GT(t1.x,'2024-06-01')"),
+        ("t.parquet", [1_733_000_000 * 10**6], "timestamp", "GT(t1.x,'2024-06-01')"),
+    ],
+)
+def test_a_file_has_the_declared_values_of_its_version(table, tmp_path, *, name, cells, kind, rule):
+    frame, options = pd.DataFrame({"n": 1, "x": cells}), {"types": {"x": kind}}
+    data = table(name, frame.to_csv(index=False) if name == "t.csv" else frame.to_parquet(), **options)
+    for source in (data, str(tmp_path / name)):
+        assert [each.rows for each in check_constraints(source, [f"t1&{rule}"], options).violations] == [(0,)]
+
+
+def test_a_file_that_does_not_fit_its_declared_type_warns(tmp_path):
+    (path := tmp_path / "t.csv").write_text("n,the x\n1,01/02/2024\n2,02/13/2024\n")
+    with pytest.warns(DataWarning, match=r"'the x'.*02/13/2024.*declared type is ignored"):
+        read_table(path, {"types": {"the x": "%d/%m/%Y"}})
