@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from synod.datasets.content.errors import ContentError
+from synod.datasets.content.errors import ContentError, warn_about
 from synod.datasets.content.tables.values import is_narrow_float, round_to_type, value_type
 
 
@@ -23,6 +23,7 @@ def read_value(value: Any, field: Any) -> Any:
     if isinstance(value, float) and pa.types.is_decimal(kind):
         with suppress(pa.ArrowException, TypeError):  # a number that the type cannot hold equals no cell anyway
             return pa.scalar(Decimal(str(value)), kind).as_py()
+    _warn_of_utc_midnight([value], field)
     try:
         if isinstance(value, str) and pa.types.is_time(kind):
             return dt.time.fromisoformat(value)
@@ -44,15 +45,29 @@ def read_members(values: Iterable[Any], field: Any) -> Any:
     if not is_converted or isinstance(values, pa.Array | pa.ChunkedArray):
         return values
     values = list(values) if isinstance(values, Iterator) else values
+    if is_narrow_float(kind) and getattr(values, "dtype", None) == "float64":
+        rounded = [round_to_type(each, kind) for each in values]
+        return pa.array(rounded, pa.float64(), from_pandas=hasattr(values, "iloc"))
     if not any(isinstance(each, str | float | dt.datetime) for each in values) or any(each != each for each in values):  # noqa: PLR0124
+        _warn_of_utc_midnight(values, field)
         return values  # Arrow converts an array as a whole, with its NaN or NaT
     members = [read_value(each, field) for each in values]
     # A set has one type. A value that the column's type cannot hold, such as noon among dates, equals no cell.
     if pa.types.is_decimal(kind):
-        return [each for each in members if not isinstance(each, float)]
+        return [Decimal(each) if isinstance(each, int) else each for each in members if not isinstance(each, float)]
     if _has_dates(kind) and all(isinstance(each, pa.TimestampScalar | dt.date) for each in members):
         return pa.array([cast for each in members if (cast := _cast_exactly(each, kind)) is not None], kind)
     return members
+
+
+def _warn_of_utc_midnight(values: Iterable[Any], field: Any) -> None:
+    """Arrow reads a date object as midnight in UTC, and released programs may rely on that."""
+    zone = getattr(value_type(field.type), "tz", None)
+    if zone not in {None, "UTC", "+00:00"} and (day := next((each for each in values if type(each) is dt.date), None)):
+        warn_about(
+            f"the filter on {field.name!r}",
+            f"a date object means midnight in UTC. Pass '{day}' for midnight in {zone}, or '{day}T00:00Z' to confirm",
+        )
 
 
 def _cast_exactly(value: Any, kind: Any) -> Any:

@@ -210,3 +210,18 @@ def test_each_pair_of_splits_is_compared_on_the_columns_that_both_have(directory
 def test_a_table_does_not_differ_from_its_csv_export(table):
     stored = table("t.parquet", parquet(pa.array([0.3, float("nan"), 0.7], pa.float32())))
     assert diff(stored, table("t.csv", encode(["0.3", "nan", "0.70000001"])), key="n").changed == 1
+
+
+@pytest.mark.parametrize(
+    ("cells", "members"),
+    [([Decimal("0.30"), Decimal(1)], [0.3, 1, 1000]), (pa.array([0.3, 0.3, 1], pa.float32()), pd.Series([0.3, None]))],
+)
+def test_members_of_mixed_kinds_are_read_as_their_columns_type(table, cells, members):
+    assert len(values(table("t.parquet", parquet(cells)), "in", members)) == 2
+
+
+@pytest.mark.parametrize(("term", "count"), [((">=", dt.date(2019, 3, 15)), 1), (("in", [dt.date(2019, 3, 15)]), 0)])
+def test_a_date_object_stays_midnight_in_utc_and_warns(table, term, count):
+    data = table("t.parquet", parquet(pd.date_range("2019-03-14", periods=3, tz="Asia/Tokyo")))
+    with pytest.warns(DataWarning, match="midnight in UTC.*'2019-03-15'"):
+        assert len(values(data, *term)) == count
