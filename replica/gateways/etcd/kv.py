@@ -176,10 +176,10 @@ class KVService:
             grant = SYSTEM_GRANT
         self._store.authorizer.check(grant, [kv.Compact(0)])
         history = self._store.history
-        revision = from_etcd_revision(request.revision)
+        revision = max(0, from_etcd_revision(request.revision))  # etcd accepts 0 as its first compaction
         if revision > history.revision:
             raise errors.FUTURE_REVISION.error()
-        if revision < 0 or (history.compacted and revision <= history.compacted):
+        if request.revision < 0 or (history.compacted and revision <= history.compacted):
             raise errors.COMPACTED.error()
         done = await self._store.write(kv.Compact(revision), grant)
         await self._store.try_read_barrier()

@@ -37,6 +37,15 @@ async def test_responses_are_those_of_etcd(tmp_path, cluster):
         assert found is None, found
 
 
+async def test_revision_zero_can_be_compacted_until_a_later_one_is(cluster):
+    async with channel_to(cluster.running[1]) as channel:
+        written = await swap(channel, b"key", 0, b"value")
+        for revision in (0, written.header.revision):
+            await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision), pb.CompactionResponse)
+        with pytest.raises(RpcError, match="compacted"):
+            await call(channel, "KV/Compact", pb.CompactionRequest(), pb.CompactionResponse)
+
+
 async def test_an_object_is_created_updated_read_and_deleted_without_the_general_path(tmp_path, monkeypatch):
     monkeypatch.setattr(KVService, "range", None)
     monkeypatch.setattr(KVService, "transact", None)
