@@ -197,7 +197,10 @@ def _default(field: msgspec.structs.FieldInfo) -> str:
     if field.required:
         return "required"
     value = field.default_factory() if field.default is msgspec.NODEFAULT else field.default
-    return "" if value is None or isinstance(value, msgspec.Struct) else f"`{msgspec.json.encode(value).decode()}`"
+    if value is None or isinstance(value, msgspec.Struct):
+        return ""
+    encoded = msgspec.json.encode(value, enc_hook=lambda number: number.real)  # a subclass may mark a default
+    return f"`{encoded.decode()}`"
 
 
 def _regenerate(section: re.Match[str]) -> str:

@@ -45,7 +45,9 @@ COMMANDS: dict[str, ModuleType] = {
 
 def main(arguments: list[str] | None = None) -> int:
     """Run a benchmark. Return 1 if its checks failed, as when acknowledged data was lost, else 0."""
-    parser = argparse.ArgumentParser(prog="python -m bench.micro.micro_metadata", description="benchmark the metadata store")
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.micro.micro_metadata", description="benchmark the metadata store"
+    )
     commands = parser.add_subparsers(required=True)
     for name, module in COMMANDS.items():
         command = commands.add_parser(name, help=(module.__doc__ or "").splitlines()[0])
