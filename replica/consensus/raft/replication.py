@@ -29,7 +29,8 @@ class Progress:
 
     While *probing*, the leader does not know where the logs agree. It repeats one append at `next`, and moves that back
     after each mismatch. A follower that needs a snapshot waits in this mode too. The first accepted append starts
-    *replicating*: `next` then advances with each send, without waiting for replies, until a mismatch.
+    *replicating*: `next` then advances with each send, without waiting for replies. A mismatch or a snapshot starts
+    probing again, and a retransmission moves `next` back to ``match + 1``.
 
     Invariants: `match` never falls and never exceeds the leader's last index. While replicating,
     ``match < next <= last + 1``, and the entries between the two are in flight or lost. Only `match` and `voting`
