@@ -10,9 +10,9 @@ from replica.client.errors import SynodError
 from synod.metadata.backend import Backend
 from synod.metadata.errors import PartlyMoved, WrongState
 from synod.metadata.lifecycle.experiments import ensure_experiment, read_experiment, write_membership
-from synod.metadata.lifecycle.moves import finish_moves, with_artifact_uri, write_intent
+from synod.metadata.lifecycle.moves import finish_moves, warn_if_running, with_artifact_uri, write_intent
 from synod.metadata.lifecycle.states import read_run
-from synod.metadata.model import EXPERIMENT, RUNNING, is_deleted
+from synod.metadata.model import EXPERIMENT, is_deleted
 from synod.metadata.properties import validate_name
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -50,10 +50,11 @@ async def begin_move(backend: Backend, identity: int, experiment: int | str, *, 
         former = await write_membership(backend, txn, identity, target)
         await backend.writer.replace(txn, before, with_artifact_uri(before, former))
         await write_intent(backend, txn, identity, former, target, children=children)
-        if before.state == RUNNING:
+        warn_if_running(txn, before)
+        if is_deleted(before):
             txn.warnings.append(
-                f"{before.label!r} has not ended, and its process may still log to its former experiment. Check that "
-                "one before you delete it"
+                f"{before.label!r} has moved, but stays marked as deleted, so gc will collect it. To keep it, restore "
+                "it and its children in the console's view Deleted"
             )
 
     await backend.db.transact("move run", build, reading=True)

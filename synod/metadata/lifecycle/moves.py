@@ -2,7 +2,7 @@
 
 They may be too many for one transaction. So the transaction that moves the run also writes an *intent*, which is
 deleted after the last of them has followed. Any client can finish a move from its intent, and no experiment is marked
-as deleted, collected or deleted while an intent names it.
+as deleted, collected or deleted while an intent says that a run has left it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from synod.metadata.errors import logger
 from synod.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
 from synod.metadata.lifecycle.belongings import BelongingsReader, classify_output, read_children, run_of_trace, takes
 from synod.metadata.lifecycle.experiments import experiments_of, read_experiments, read_experiments_of_all
-from synod.metadata.model import ARTIFACT_URI, LOGGED_MODEL_TYPE, Artifact, Context, Execution
+from synod.metadata.model import ARTIFACT_URI, LOGGED_MODEL_TYPE, RUNNING, Artifact, Context, Execution
 from synod.metadata.storage.codec import decode_object, encode
 from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from synod.metadata.traces.records import TraceTable, decode_record
@@ -92,6 +92,15 @@ def with_artifact_uri(run: Execution, former: Sequence[Context]) -> Execution:
     return replace(run, custom=run.custom | {ARTIFACT_URI: artifact_uri_of(run, mlflow_experiment_id(*former))})
 
 
+def warn_if_running(txn: TransactionBuilder, run: Execution) -> None:
+    """Warn that what a moved run logs from now on may not follow it."""
+    if run.state == RUNNING:
+        txn.warnings.append(
+            f"{run.label!r} has not ended, and its process may still log to its former experiment. Check that one "
+            "before you delete it"
+        )
+
+
 class _Move:
     """The execution of one intent. Each step reads the newest revision, since a long move outlasts the history."""
 
@@ -129,6 +138,7 @@ class _Move:
                 for experiment in (intent.target, *leaves):
                     await self._write_edge(txn, identity, experiment, is_member=experiment == intent.target)
                 await backend.writer.replace(txn, child, with_artifact_uri(child, former))
+                warn_if_running(txn, child)
 
         await self._db.transact("move run", build, reading=True)
         await self._move_belongings(identity)

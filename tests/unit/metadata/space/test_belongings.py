@@ -246,3 +246,31 @@ def test_a_restore_reports_files_outside_the_root_only_if_they_differ(world):
     next(elsewhere.rglob("weights")).unlink()
     (conflict,) = world.md.restore(backup).imported.conflicts
     assert "net@1" in conflict
+
+
+def test_a_move_says_that_it_takes_no_run_out_of_the_trash(world, caplog):
+    start(world, "owner").finish()
+    world.mlflow("POST experiments/delete", experiment_id=str(objects(world)["old"].id))
+    world.md.move_run(objects(world)["owner"], "new")
+    assert "stays marked as deleted" in caplog.text
+
+
+@pytest.mark.heavy
+def test_a_move_warns_of_a_child_that_still_runs(world, caplog):
+    with start(world, "owner") as owner:
+        pass
+    with start(world, "fold", parent=owner.id):
+        world.md.move_run(owner.id, "new")
+    assert "fold' has not ended" in caplog.text
+
+
+@pytest.mark.heavy
+def test_moving_back_and_forth_collects_what_a_backup_during_a_move_left_apart(world, run):
+    with interrupted_move(1), pytest.raises(synod.PartlyMoved):
+        world.md.move_run(run, "new")
+    world.md.backup(backup := world.new_path())
+    other = synod.Metadata(world.cluster.store, prefix="other/")
+    other.restore(backup)
+    for experiment in ("old", "new"):
+        other.move_run("synod.run:owner", experiment)
+    assert [each.name for each in other.members_of("synod.experiment:old")] == ["source"]
