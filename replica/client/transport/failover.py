@@ -5,7 +5,8 @@ flight a second time. So the client stays until ``stall_s`` has passed, unless a
 then connects to the replica that answered, whose address is known to work, and follows its redirect as usual.
 
 A replica that does not lead, as all under Mencius, causes no election. It is left once another replica has found it
-silent too (`replica.node.cluster.silent_members`).
+silent too (`replica.node.cluster.silent_members`). If two replicas say that of each other, only their link is down. The
+client then ignores such reports for a while, or it would move between the two and never try a third.
 
 A replica holds the query until it knows another leader, so an election costs one request for each client and replica.
 Replicas of earlier releases, and ports without ``await_successor``, answer at once and are polled.
@@ -17,6 +18,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 from replica.client.transport.background import spawn_background
@@ -95,6 +97,9 @@ class LeaderProbe:
         self._attached = self._chosen = False
         self._threshold_s = SILENCE_FIRST_S
         self._raised_until = 0.0
+        self._left_as_gone: dict[str, float] = {}
+        """When each endpoint was last left because another replica had found it gone."""
+        self._doubts_until = 0.0
         self._asking: list[asyncio.Task[None]] = []
         self._tasks: set[asyncio.Task[None]] = set()
         """Also those that are cancelled and still closing their connections."""
@@ -183,13 +188,23 @@ class LeaderProbe:
         """Return why a status shows that the silent replica should be left; empty if it does not."""
         if self._cluster and status.cluster != self._cluster:
             return ""
-        if status.gone and status.epoch >= self._welcome.epoch:
+        if status.gone and status.epoch >= self._welcome.epoch and self._accept_report(endpoint):
             return f"none to replica {status.replica} either"
         # A follower that serves its clients itself names no leader, so any leader would look like a new one.
         serves_itself = self._attached and not self._welcome.leader and self._welcome.routing not in {"", "leader"}
         if not (self._chosen or serves_itself) and self._names_successor(endpoint, status, silent):
             return f"replica {status.leader} leads now"
         return ""
+
+    def _accept_report(self, reporter: str) -> bool:
+        """Decide whether to believe that the current replica is gone, and remember it if so."""
+        now = self._loop.time()
+        if now < self._left_as_gone.pop(reporter, -inf) + self._stall_s:
+            self._doubts_until = now + FALSE_ALARM_S
+        if now < self._doubts_until:
+            return False
+        self._left_as_gone[self._endpoint] = now
+        return True
 
     def _names_successor(self, endpoint: str, status: StatusReply, silent: SilentReplica) -> bool:
         if not status.leader or is_stale(status, self._welcome, self._view.revision):
