@@ -121,16 +121,16 @@ class FileCopier:
         return list(missing)
 
     def _is_newer(self, files: Files, path: Path, name: str) -> bool:
-        """Return True if an original lacks a file, or if that was logged in Synod after the import."""
+        """Return True if a file was logged in Synod after the import, or if the original may never have had it."""
         imported, size = self._destination.imported, self._size(name)
         assert imported is not None
         logged = [] if isinstance(files, Artifact) or not imported.revision else files.logged
-        if size is None or any(
-            each.revision > imported.revision and is_within(name, each.name or "") for each in logged
-        ):
+        written = max((each.revision for each in logged if is_within(name, each.name or "")), default=0)
+        if written > imported.revision or (size is None and not (written and imported.is_first)):
             return True
         if size != path.stat().st_size:
-            self._target.report.left_alone.append(f"{self._destination.label}: the file {name!r} differs in MLflow")
+            change = "was deleted" if size is None else "differs"
+            self._target.report.left_alone.append(f"{self._destination.label}: the file {name!r} {change} in MLflow")
         return False
 
     def _adapt_model_file(self, path: Path, name: str, new_id: Callable[[str], str], *, is_uploaded: bool) -> bool:

@@ -1,5 +1,6 @@
 """The export to the server from which the store was imported, after both sides have gone on."""
 
+import httpx
 import pytest
 
 from tests.integration.metadata.to_mlflow.answers import read_answers
@@ -61,6 +62,15 @@ def test_what_was_only_imported_is_left_alone_and_reported(site, imported):
         assert (report["added"], report["moved"], len(report["left_alone"])) == ({}, [], 17)
         assert "aliases.production was imported as '1', and stays '2'" in str(report["left_alone"])
     assert without_marks(read_answers(site.server)) == before
+
+
+def test_an_imported_file_that_was_deleted_there_stays_deleted(site, imported):
+    run, _ = imported
+    path = run.artifact_uri.removeprefix("mlflow-artifacts:/")
+    httpx.delete(f"{site.server}/api/2.0/mlflow-artifacts/artifacts/{path}/notes.txt", timeout=60).raise_for_status()
+    site.ours.log_text(run.run_id, "new", "new.txt")
+    assert "'notes.txt' was deleted in MLflow" in str(site.export()["left_alone"])
+    assert [each.path for each in site.theirs.list_artifacts(run.run_id)] == ["new.txt"]
 
 
 def test_a_value_that_was_changed_and_changed_back_is_written(site, imported):

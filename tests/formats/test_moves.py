@@ -1,0 +1,29 @@
+"""What moves and exports store, as it was first written, keeps its meaning."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from synod.metadata.lifecycle.moves import MoveIntent
+from synod.metadata.storage.keys import Keys
+from synod.metadata.traces.model import TraceRecord
+
+SAMPLE = msgspec.json.decode((Path(__file__).parent / "metadata/moves-1.json").read_bytes())
+
+
+def test_an_unfinished_move_is_found_and_read():
+    assert Keys("md/").move(7).decode() == SAMPLE["intent key"]
+    intent = msgspec.msgpack.decode(bytes.fromhex(SAMPLE["intent"]), type=MoveIntent)
+    assert (intent.run, intent.target, intent.left, intent.children_from) == (7, 3, {2}, {2, 3})
+
+
+def test_a_moved_trace_names_the_experiment_of_its_client():
+    record = msgspec.json.decode(SAMPLE["trace"], type=TraceRecord)
+    assert (record.experiment, record.logged_to) == (3, 2)
+
+
+def test_both_formats_of_the_tag_on_exported_files_are_read(monkeypatch):
+    monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
+    marks = pytest.importorskip("synod.metadata.to_mlflow.files").FilesMark
+    assert [marks.parse(tag) for tag in SAMPLE["files tags"]] == [("5d41", False, []), ("5d41", True, ["7d79"])]
