@@ -231,6 +231,24 @@ async def test_a_write_that_cannot_be_resent_is_not_given_up_for_a_newer_leader(
 
 
 @in_virtual_time
+async def test_two_replicas_that_report_each_other_do_not_keep_a_client_from_the_third():
+    async def report(endpoint, silent):
+        if {endpoint, silent.address} != {"replica-1", "replica-2"}:
+            await asyncio.Future()
+        return StatusReply(cluster="double", replica=int(endpoint[-1]), epoch=9, gone=int(silent.address[-1]))
+
+    cluster = Cluster()
+    cluster.state.routing, cluster.await_successor = "nearest", report
+    cluster.status = lambda _endpoint: asyncio.Future()  # no replica looks nearer
+    async with cluster.connect() as store:
+        await store.put("key", "value")
+        cluster.paused |= {1, 2}
+        # DBG
+        await store.put("key", "value", timeout_s=4 * STALL_S)
+        assert store._main.engine.replica == 3
+
+
+@in_virtual_time
 async def test_without_a_leader_a_replica_that_no_other_finds_gone_is_kept_for_stall_s():
     cluster = Cluster()
     cluster.state.routing = "nearest"
