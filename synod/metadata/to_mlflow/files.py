@@ -24,6 +24,7 @@ from synod.metadata.to_mlflow.imports import ImportedFields
 from synod.metadata.to_mlflow.limits import fingerprint
 from synod.metadata.to_mlflow.source import Files, SourceStore, fingerprint_files
 from synod.metadata.to_mlflow.target import TargetServer
+from synod.metadata.transfer.mlflow.baselines import hash_file
 
 MODEL_FILE: Final = "MLmodel"
 CHARTED: Final = ("png", "webp")
@@ -125,8 +126,9 @@ class FileCopier:
         imported, size = self._destination.imported, self._size(name)
         assert imported is not None
         logged = [] if isinstance(files, Artifact) or not imported.revision else files.logged
-        written = max((each.revision for each in logged if is_within(name, each.name or "")), default=0)
-        if written > imported.revision or (size is None and not (written and imported.is_first)):
+        logged = [each for each in logged if is_within(name, each.name or "")]
+        was_copied = any(hash_file(each.name, each.digest) in imported.files for each in logged)
+        if any(each.revision > imported.revision for each in logged) or (size is None and not was_copied):
             return True
         if size != path.stat().st_size:
             change = "was deleted" if size is None else "differs"

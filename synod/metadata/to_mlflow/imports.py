@@ -35,14 +35,13 @@ class ImportedFields(NamedTuple):
     """Among ``name``, ``status``, ``stage``, ``tags.KEY`` and ``aliases.WORD``."""
     revision: int = 0
     """That of its baseline, or 0 without one."""
-    is_first: bool = False
-    """The baseline is that of its first import, so all that it had at `revision` came from MLflow."""
+    files: frozenset[bytes] = frozenset()
+    """See `Baseline.files`."""
 
 
 class _Import(NamedTuple):
     baseline: Baseline | None
     revision: int
-    is_first: bool = False
 
     def has_written(self, field: str, value: object, item: KeyValue) -> bool:
         """Return True if the import was the last to write a key, which holds a field."""
@@ -59,7 +58,7 @@ class ImportReader:
 
     async def database_of(self, table: str, identity: object) -> bytes | None:
         """Return `Baseline.database` for an entity of one of MLflow's tables, or None if it has no baseline."""
-        baseline = (await self._read(table, identity)).baseline
+        baseline, _ = await self._read(table, identity)
         return baseline.database if baseline else None
 
     async def experiments(self, originals: Iterable[tuple[str, int]]) -> list[int | None]:
@@ -124,8 +123,7 @@ class ImportReader:
         item = await self._db.get_key(baseline_key(self._keys, table, identity), self._revision)
         if item is None:
             return _Import(None, 0)
-        # An import writes a baseline before it changes the object, and again afterwards.
-        return _Import(msgspec.msgpack.decode(item.value, type=Baseline), item.mod_revision, item.version <= 2)
+        return _Import(msgspec.msgpack.decode(item.value, type=Baseline), item.mod_revision)
 
     async def _with_tags(self, imported: _Import, identity: int, fields: Mapping[str, bool]) -> ImportedFields:
         unwritten = {field for field, is_unwritten in fields.items() if is_unwritten}
@@ -133,7 +131,8 @@ class ImportReader:
             key, value = decode_tag_pair(item.value)
             if imported.has_written(f"tags.{key}", value, item):
                 unwritten.add(f"tags.{key}")
-        return ImportedFields(frozenset(unwritten), imported.revision, imported.is_first)
+        files = imported.baseline.files if imported.baseline else frozenset()
+        return ImportedFields(frozenset(unwritten), imported.revision, files)
 
     async def _is_unchanged(self, imported: _Import, identity: int, read: Callable[[Any], dict[str, object]]) -> bool:
         """Return True if some fields of an object's record have had their imported values in every state since."""

@@ -8,7 +8,7 @@ are not mistaken for changes made here.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -22,6 +22,7 @@ Fields: TypeAlias = Mapping[str, Any]
 
 NAMESPACE: Final = "mlflow baseline"
 HASH_BYTES: Final = 6
+FILES_MAX: Final = 10_000
 
 
 class Baseline(msgspec.Struct, frozen=True, array_like=True):
@@ -36,6 +37,8 @@ class Baseline(msgspec.Struct, frozen=True, array_like=True):
     """A hash of all the entity's rows, if all are imported."""
     fields: dict[bytes, bytes] = {}
     pending: frozenset[bytes] = frozenset()
+    files: frozenset[bytes] = frozenset()
+    """`hash_file` of up to `FILES_MAX` files that imports have copied. Release 0.9.0 records none."""
 
     def has(self, name: str, value: object) -> bool:
         """Return True if an import has given a field this value."""
@@ -45,6 +48,11 @@ class Baseline(msgspec.Struct, frozen=True, array_like=True):
 def baseline_key(keys: Keys, table: str, identity: object) -> bytes:
     """Return the key of the baseline of an entity of one of MLflow's tables."""
     return keys.origin(NAMESPACE, f"{table}:{fingerprint(str(identity)).decode()}")
+
+
+def hash_file(name: str | None, digest: str | None) -> bytes:
+    """Return a file's entry in `Baseline.files`."""
+    return _hash((name, digest))
 
 
 def hash_experiment(creation_time: int, experiment_id: str) -> bytes:
@@ -130,9 +138,12 @@ class Merge:
         for key, value in tags.items():
             self._job.count_change("tags", ours.get(f"tags.{key}"), value)
 
-    async def commit(self, content: bytes = b"") -> None:
-        """Record the new baseline."""
-        await self._write(replace(self._source, identity=self.identity, content=content, fields=self._fields))
+    async def commit(self, content: bytes = b"", files: Iterable[bytes] = ()) -> None:
+        """Record the new baseline, and the hashes of the files that were copied."""
+        copied = frozenset(sorted(self._stored.files.union(files))[:FILES_MAX])
+        await self._write(
+            replace(self._source, identity=self.identity, content=content, fields=self._fields, files=copied)
+        )
 
     def is_changed(self, ours: Fields) -> bool:
         """Return True if a field has a value here that no import gave it."""

@@ -40,7 +40,7 @@ from synod.metadata.scores.version_metrics import output_role
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.transfer.mlflow.artifacts import ArtifactCopier
-from synod.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
+from synod.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, hash_file, prefixed
 from synod.metadata.transfer.mlflow.experiments import ExperimentImporter
 from synod.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, shorten
 from synod.metadata.transfer.mlflow.moves import has_moved
@@ -143,7 +143,7 @@ class RunImporter:
             await job.link(link.kind, *ends, link.role)
         await self._copier.record(run.id, uri, files)
         # A repeated import has to count the points that are left out again.
-        await merge.commit(content if complete else b"")
+        await merge.commit(content if complete else b"", (hash_file(each.name, each.digest) for each in files))
 
     async def _store(
         self, info: RunInfo, tags: dict[str, str], experiment: Context, row: Row, merge: Merge
