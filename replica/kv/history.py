@@ -105,13 +105,14 @@ _ABSENT: Final[Version] = (0, 0, 0, 0, b"")
 class History:
     """All versions of all keys between ``compacted`` and ``revision``.
 
-    A plain put passes through four places, and any other write starts at the third:
+    A plain put passes through four places, and other writes start at the third:
 
         _queued  ->  _plain  ->  the key's list in _cache  ->  the store
         by revision  by key      as a version                  as a record
 
     Invariant: of two writes of one key, the newer is never further along. So `_queued` is emptied before a key is
-    looked up, and a key's plain puts become versions before another version is added to its list.
+    looked up, and a key's plain puts become versions before another version is added to its list. Only keys that
+    are not cached go straight to the store: system keys, and those of a large deletion.
     """
 
     def __init__(self, store: Store, leases: Leases) -> None:

@@ -67,3 +67,11 @@ def test_a_deleted_module_runs_again(tmp_path):
 def test_a_module_that_may_read_the_checkout_runs_again(tmp_path):
     files = RELEASE | {"tests/support/limits.py": b"LIMIT = open(__file__ + '.txt').read()"}
     assert duplicates(tmp_path, files, files) == []
+
+
+def test_a_fixture_is_reached_by_the_name_that_it_is_given(tmp_path):
+    def files(value):
+        fixture = b'@pytest.fixture(name="limit")\ndef other(): return ' + value
+        return {MODULE: b"def test(limit): assert limit", "tests/unit/conftest.py": fixture}
+
+    assert duplicates(tmp_path, files(b"1"), files(b"2")) == []

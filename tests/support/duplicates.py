@@ -63,7 +63,7 @@ class _Statement(NamedTuple):
 
 def _defined_names(node, text):
     if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-        names = {node.name}
+        names = {node.name, *re.findall(r"fixture\([^)]*name='(\w+)'", text)}
     elif isinstance(node, ast.Assign):
         names = {each.id for target in node.targets for each in ast.walk(target) if isinstance(each, ast.Name)}
     else:

@@ -123,13 +123,14 @@ class JournalWriter:
 
     The marker is the only state:
 
-        marker            the run's curves and archive are
+        marker            readers of the archive see
         absent or empty   what is stored; staged parts mean nothing
         a journal's name  what is stored, with that journal applied
 
-    Invariant: the second line gives the same result however much of the journal has reached the store, because each
-    step is idempotent. So `_apply` may stop anywhere, and another client starts it again from the top. The marker is
-    set together with the last part, and emptied only after the last edit.
+    Invariant: the second line gives the same result however much of the journal has reached the store, because
+    replaying it is idempotent. So `_apply` may stop anywhere, and another client starts it again from the top. The
+    marker is set together with the last part, and emptied only after the last edit. Until then, a plain `SeriesReader`
+    may see a curve half edited.
     """
 
     def __init__(self, db: Database, series: SeriesReader, appender: Appender, truncator: PointTruncator) -> None:

@@ -66,7 +66,7 @@ class TraceStore:
     the order of steps keeps it:
 
     - A file is written before the commit that names it, and is never changed.
-    - A file is removed only after the commit that drops it, or if its commit has certainly failed. After a request
+    - A file is removed only after the commit that drops it, or if certainly none has named it. After a request
       without an answer it stays, and so does a dropped one while a backup may read it.
 
     A crash can therefore leave a file that no record names, which garbage collection finds. A reader with an outdated

@@ -35,8 +35,8 @@ class SavedVersions:
     then names that version in the record of the point, and the upload gives it the value.
 
     Invariant: the lock puts all saves and all calls of ``log`` into one order, and every series sees them in that
-    order. What follows from it leaves only in the returned values, which go into the spool. A later upload by another
-    process thus gives each version the same values, without any of this state.
+    order. The recorder writes what follows from it into the spool, from the returned values and the public attributes.
+    A later upload by another process thus gives each version the same values, without any of this state.
     """
 
     def __init__(self, warn_once: Callable[[str, str], None]) -> None:

@@ -243,7 +243,6 @@ async def test_two_replicas_that_report_each_other_do_not_keep_a_client_from_the
     async with cluster.connect() as store:
         await store.put("key", "value")
         cluster.paused |= {1, 2}
-        # DBG
         await store.put("key", "value", timeout_s=4 * STALL_S)
         assert store._main.engine.replica == 3
 
