@@ -121,6 +121,9 @@ def documented(site, report, ours, theirs):
             documented_run(site, report, run, ours["runs"][run.mlflow_id], theirs["runs"][run.mlflow_id])
     for model in ours["logged"].values():
         model["experiment"] = ours["runs"][model["run"]]["experiment"] if model["run"] else model["experiment"]
+    # A value that the database refuses is reported and not copied. The column of a model's tags is that short.
+    for name, key in renamed(report, "(?s)the model '(.*?)': the tag ('.*?'): MLflow refuses it: .*"):
+        assert len(ours["models"][name]["tags"].pop(key)) > 5000
     for name, other in renamed(report, "the model '(.*)': .* its name, which is (.*) there"):
         ours["models"][other] = ours["models"].pop(name)
     for name, other in renamed(report, "synod.experiment:(.*): it has the name (.*) in MLflow"):
