@@ -189,7 +189,7 @@ def test_new_keys_that_are_written_together_have_the_results_of_single_puts(repl
         def draw(turn):
             key = b"%d" % rng.randrange(100 * turn + 100)
             if rng.random() < 0.9:
-                return Put(key, rng.randbytes(rng.choice([1, 2000])), previous=rng.random() < 0.5)
+                return Put(key, rng.randbytes(rng.choice([1, 2000])), previous=rng.random() < 0.1)
             failing = [Put(key, b"", if_revision=1), Put(key, b"", lease=9), Put(SYSTEM_PREFIX + key, b"")]
             return rng.choice([Delete(key), Get(key), Range(b"", b"", count_only=True), *failing[: turn % 4]])
 
@@ -200,6 +200,6 @@ def test_new_keys_that_are_written_together_have_the_results_of_single_puts(repl
         return results, replica.one(Range(b"", b""))
 
     together = run(replica)
-    monkeypatch.setattr(Evaluation, "_create", lambda *_: [])
+    monkeypatch.setattr(Evaluation, "_put_plain", lambda *_: [])
     with memory_store() as store:
         assert together == run(Replica(store))
