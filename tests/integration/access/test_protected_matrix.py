@@ -41,6 +41,7 @@ CALLS = {
     "load": lambda md, t: within(md.load(), lambda load: load.put_output(t.run, t.other)),
     "log_metrics": lambda md, t: md.log_metrics(t.good, {"m": [(0, 1.0)]}),
     "log_params": lambda md, t: md.log_params(t.run, {"p": 1}),
+    "move_run": lambda md, t: md.move_run(t.run, "elsewhere"),
     "package": lambda md, t: md.package("net", [t.other]),
     "protect": lambda md, _: md.protect("production"),
     "freeze_versions": lambda md, _: md.freeze_versions(False),
@@ -89,7 +90,7 @@ COMMANDS = (
     *("cancel {run}", "delete {run} --cascade --yes", "gc --grace 0 --unregistered", "import {scratch}/export"),
     *("protect off --stage Production", "prune {run} --keep 1 --pattern net", "publish net@2", "purge net@1"),
     *("restore {scratch}/second --artifacts {root}", "relocate {root} {scratch} --force", "rollback net@production"),
-    *("freeze off", "protect-alias production --lift", "protect-stage Production --lift"),
+    *("freeze off", "protect-alias production --lift", "protect-stage Production --lift", "move {run} further"),
     *("root {scratch}", "stage net@1 None", "sync", "tag net@1 synod.stage=Staging", "upgrade"),
 )
 WITHOUT_SAMPLE = {
