@@ -104,7 +104,7 @@ class WatchPositions:
 class WatchesInterrupted(Interrupted):
     """A watch stream has sent all events that it had, and can get no more at this replica."""
 
-    def __init__(self, reason: str, positions: WatchPositions) -> None:
+    def __init__(self, reason: str, positions: WatchPositions | None = None) -> None:
         super().__init__(reason)
         self.positions = positions
 
@@ -136,7 +136,7 @@ class WatchRelay:
         return self._replay() if self._tracking else self._requests
 
     def interrupted(self, interruption: Interrupted) -> None:
-        if not isinstance(interruption, WatchesInterrupted):
+        if not isinstance(interruption, WatchesInterrupted) or interruption.positions is None:
             return
         if not self._tracking:
             self._tracking, self._positions = True, interruption.positions
