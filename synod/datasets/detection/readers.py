@@ -78,7 +78,7 @@ def _with_file_values(table: Table, stored: Any, options: ReadOptions, warn: War
     if not options.types or find_spec("pyarrow") is None:
         return table
     with extra("data"):
-        from synod.datasets.detection.typed_values import with_declared_values
+        from synod.datasets.detection.typed_columns import with_declared_values
 
     columns = (with_declared_values(each, options.types, warn) for each in table.columns)
     return replace(table, columns=tuple(columns))
@@ -95,7 +95,7 @@ def read_columns(data: Data, names: list[str]) -> Table:
     """Read some columns of a version for its constraints. The table lacks what only the detector needs."""
     _require_size(data, len(names))
     with extra("data"):
-        from synod.datasets.detection.typed_values import encode_column
+        from synod.datasets.detection.typed_columns import encode_column
 
     verbatim, values = data._verbatim(), data.to_arrow(names)
     if not len(values):

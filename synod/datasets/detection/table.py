@@ -139,7 +139,7 @@ def _with_dtype(column: Column, series: Any) -> Column:
     if not is_hidden or find_spec("pyarrow") is None:
         return column
     with extra("data"):
-        from synod.datasets.detection.typed_values import with_series_values
+        from synod.datasets.detection.typed_columns import with_series_values
 
     return with_series_values(column, series)
 
@@ -149,7 +149,7 @@ def with_arrow_values(table: Table, rows: Any, version: Any = None, *, is_spelt:
     with extra("data"):
         import pyarrow as pa
 
-        from synod.datasets.detection.typed_values import with_values
+        from synod.datasets.detection.typed_columns import with_values
 
     rows = rows if isinstance(rows, pa.Table) else pa.table(rows)
     columns = zip(table.columns, rows.column_names, strict=True)
