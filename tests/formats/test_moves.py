@@ -8,6 +8,7 @@ import pytest
 from synod.metadata.lifecycle.moves import MoveIntent
 from synod.metadata.storage.keys import Keys
 from synod.metadata.traces.model import TraceRecord
+from synod.metadata.transfer.mlflow.baselines import Baseline, hash_file
 
 SAMPLE = msgspec.json.decode((Path(__file__).parent / "metadata/moves-1.json").read_bytes())
 
@@ -27,3 +28,8 @@ def test_both_formats_of_the_tag_on_exported_files_are_read(monkeypatch):
     monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
     marks = pytest.importorskip("synod.metadata.to_mlflow.files").FilesMark
     assert [marks.parse(tag) for tag in SAMPLE["files tags"]] == [("5d41", False, []), ("5d41", True, ["7d79"])]
+
+
+def test_a_baseline_is_read_with_and_without_the_files_that_were_imported():
+    earlier, later = (msgspec.msgpack.decode(bytes.fromhex(each), type=Baseline) for each in SAMPLE["baselines"])
+    assert (earlier.files, later.files) == (set(), {hash_file("notes.txt", "sha256:5d41")})

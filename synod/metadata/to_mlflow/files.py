@@ -24,7 +24,7 @@ from synod.metadata.to_mlflow.imports import ImportedFields
 from synod.metadata.to_mlflow.limits import fingerprint
 from synod.metadata.to_mlflow.source import Files, SourceStore, fingerprint_files
 from synod.metadata.to_mlflow.target import TargetServer
-from synod.metadata.transfer.mlflow.baselines import hash_file
+from synod.metadata.transfer.mlflow.baselines import FILES_MAX, hash_file
 
 MODEL_FILE: Final = "MLmodel"
 CHARTED: Final = ("png", "webp")
@@ -128,7 +128,9 @@ class FileCopier:
         logged = [] if isinstance(files, Artifact) or not imported.revision else files.logged
         logged = [each for each in logged if is_within(name, each.name or "")]
         was_copied = any(hash_file(each.name, each.digest) in imported.files for each in logged)
-        if any(each.revision > imported.revision for each in logged) or (size is None and not was_copied):
+        # A later import advances the revision, but a complete record still shows which files no import has copied.
+        is_own = bool(logged) and not was_copied and 0 < len(imported.files) < FILES_MAX
+        if is_own or any(each.revision > imported.revision for each in logged) or (size is None and not was_copied):
             return True
         if size != path.stat().st_size:
             change = "was deleted" if size is None else "differs"

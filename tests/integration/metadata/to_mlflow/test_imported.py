@@ -73,6 +73,19 @@ def test_an_imported_file_that_was_deleted_there_stays_deleted(site, imported):
     assert [each.path for each in site.theirs.list_artifacts(run.run_id)] == ["new.txt"]
 
 
+def test_files_that_were_logged_between_two_imports_are_exported(site, sqlite_server):
+    run = site.theirs.create_run("0").info.run_id
+    site.theirs.log_text(run, "old", "notes.txt")
+    importing = ("import", "mlflow", f"sqlite:///{sqlite_server[1]}")
+    site.command(*importing, "--copy-artifacts")
+    for name in ("notes.txt", "added.txt"):
+        site.ours.log_text(run, "written in Synod", name)
+    site.theirs.set_tag(run, "note", "changed")
+    site.command(*importing)
+    assert site.export()["left_alone"] == []
+    assert [each.file_size for each in site.theirs.list_artifacts(run)] == [len("written in Synod")] * 2
+
+
 def test_a_value_that_was_changed_and_changed_back_is_written(site, imported):
     for text in ("changed", "imported"):
         describe(site.ours, *imported, text)
