@@ -7,8 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.report.impacts import Clients, impacts_on
 from bench.report.views import PointView
 from bench.results import RunResult, weighted_latencies
+from bench.results.error_reasons import describe_errors
 from bench.suites.config import Suite, parse_suite
 
 from .candidates import Candidate
@@ -34,6 +36,10 @@ class RegionLoss(msgspec.Struct, frozen=True, kw_only=True):
     failed_calls: int
     mean_ms: float | None
     """After the failover; None if some region's clients completed nothing."""
+    surviving_wait_ms: float | None = None
+    """The longest wait of a client in the other regions; None if they have no clients."""
+    lost_wait_ms: float | None = None
+    """The same in the lost region, whose clients must also find another replica."""
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,7 +145,7 @@ def _problem(run: RunResult) -> str:
     if not run.verdict.good:
         return f"a run {'violated consistency' if run.verdict.bad else 'could not be checked'}: {run.verdict.said}"
     if run.experiment == STEADY and (failed := run.summary.unsuccessful):
-        return f"{failed} calls failed with all regions up"
+        return ": ".join(filter(None, [f"{failed} calls failed with all regions up", describe_errors(run)]))
     return next((f"a fault could not be injected: {fault.error}" for fault in run.faults if fault.error), "")
 
 
@@ -164,4 +170,10 @@ def _loss(scenario: Scenario, region: str, run: RunResult) -> RegionLoss:
         slowest_ms=run.summary.max_ms,
         failed_calls=run.summary.unsuccessful,
         mean_ms=sum(parts_ms) if len(parts_ms) == len(scenario.clients) else None,
+        surviving_wait_ms=_wait_ms(run, "surviving"),
+        lost_wait_ms=_wait_ms(run, "lost"),
     )
+
+
+def _wait_ms(run: RunResult, clients: Clients) -> float | None:
+    return max((impact.longest_wait_ms for impact in impacts_on(run, clients)), default=None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Final
 
@@ -11,7 +12,7 @@ import msgspec
 
 from bench.model import ModelError
 from bench.model.request_latency import MODELLED
-from bench.report.significance import MEAN_LATENCY, TIE_SHARE, find_doubt, mean_of
+from bench.report.significance import MEAN_LATENCY, TIE_SHARE, Contrast, Doubt, contrast
 from bench.report.views import PointView
 
 from .candidates import Candidate
@@ -69,6 +70,13 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
     """For each protocol, the fastest entry whose rough prediction would be worth a change, if a run confirmed it."""
 
     @property
+    def undecided(self) -> list[tuple[Entry, Contrast]]:
+        """The tied entries whose runs do not show them equal to the recommendation, each relative to it."""
+        rivals = [entry for entry in self.tied if entry is not self.recommended]
+        pairs = [(entry, _contrast(entry, self.recommended, self.entries)) for entry in rivals]
+        return [(entry, found) for entry, found in pairs if found is not None and found.outcome != "equal"]
+
+    @property
     def by_protocol(self) -> list[Entry]:
         """One entry for each protocol, in order: the one that is recommended, that ran, or that is fastest."""
         ran = [entry for entry in self.entries if entry.measurement != Measurement()]
@@ -94,8 +102,8 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     rough = [] if measured or all(entry.rough for entry in ordered) else [entry for entry in ordered if entry.rough]
     comparable = [entry for entry in comparable if not (rough and entry.rough)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
-    eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain)]
-    is_tied = _is_noise if measured else is_close
+    eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain, ordered)]
+    is_tied = partial(_is_noise, entries=ordered) if measured else is_close
     tied = [entry for entry in eligible if is_tied(entry, eligible[0])]
     recommended = _break_tie(tied, cluster)
     faster = takewhile(lambda entry: entry is not eligible[0], comparable)
@@ -103,7 +111,7 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     promising = {
         entry.candidate.protocol: entry
         for entry in reversed(rough)
-        if not is_close(recommended, entry) and (baseline is None or _is_worth_it(entry, baseline, gain))
+        if not is_close(recommended, entry) and (baseline is None or _is_worth_it(entry, baseline, gain, ordered))
     }
     return Ranking(
         entries=ordered,
@@ -136,10 +144,11 @@ def shortlist(ranking: Ranking, count: int) -> list[Entry]:
     return ordered[:count] + promising
 
 
-def _is_worth_it(entry: Entry, baseline: Entry, gain: MinimumGain) -> bool:
+def _is_worth_it(entry: Entry, baseline: Entry, gain: MinimumGain, entries: Sequence[Entry]) -> bool:
     if not entry.candidate.concessions:
         return True
-    return gain.is_met(entry.latencies.mean_ms, baseline.latencies.mean_ms) and not _is_noise(baseline, entry)
+    is_large = gain.is_met(entry.latencies.mean_ms, baseline.latencies.mean_ms)
+    return is_large and not _is_noise(baseline, entry, entries)
 
 
 def is_close(entry: Entry, best: Entry) -> bool:
@@ -148,15 +157,21 @@ def is_close(entry: Entry, best: Entry) -> bool:
     return round(entry.latencies.mean_ms - best_ms, 6) <= max(TIE_MS, TIE_SHARE * best_ms)
 
 
-def _is_noise(slower: Entry, faster: Entry) -> bool:
+def _is_noise(slower: Entry, faster: Entry, entries: Sequence[Entry]) -> bool:
     """Return True if both ran, and the benchmark's report would not say that ``faster`` leads."""
-    if slower.runs is None or faster.runs is None:
-        return False
+    found = _contrast(slower, faster, entries)
+    return found is not None and found.outcome != "worse"
+
+
+def _contrast(one: Entry, other: Entry, entries: Sequence[Entry]) -> Contrast | None:
+    """Compare the runs of two of the entries; None unless both ran."""
+    if one.runs is None or other.runs is None:
+        return None
     # The advisor weights the kinds of a key-value workload by their shares too, so it needs samples of each.
-    if slower.measurement.unsampled or faster.measurement.unsampled:
-        return True
-    is_slower = mean_of(slower.runs, MEAN_LATENCY) > mean_of(faster.runs, MEAN_LATENCY)
-    return not is_slower or find_doubt(slower.runs, faster.runs, MEAN_LATENCY) is not None
+    if one.measurement.unsampled or other.measurement.unsampled:
+        return Contrast("undecided", Doubt.MISSING_CALLS)
+    measured = [entry.runs for entry in entries if entry.runs is not None and entry.measurement.latencies is not None]
+    return contrast(one.runs, other.runs, MEAN_LATENCY, among=measured)
 
 
 def _break_tie(tied: Sequence[Entry], cluster: LiveCluster | None) -> Entry:

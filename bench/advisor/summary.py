@@ -76,8 +76,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             if calls := ", ".join(entry.measurement.unsampled):
                 yield (
                     f"A run of {entry.candidate.label} has no samples of {calls} in some region, "
-                    "so it is too close to call without longer runs (--seconds)."
+                    "so its rank is undecided without longer runs (--seconds)."
                 )
+            if entry.runs is not None and entry.runs.falls_behind:
+                yield f"{entry.candidate.label} was {entry.runs.overload}, so its latency is that of a growing queue."
         if not self.measured:
             yield "Predicted for replicas that are not saturated; --measure runs the best few."
         if any(entry.rough for entry in self.ranking.entries):
@@ -101,10 +103,15 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def verdict(self) -> str:
         """Name the recommendation, its ties, and the latency of a running cluster."""
         chosen = self.ranking.recommended
-        others = dict.fromkeys(entry.candidate.protocol for entry in self.ranking.tied)
+        undecided = self.ranking.undecided
+        equal = [entry for entry in self.ranking.tied if all(entry is not each for each, _ in undecided)]
+        others = dict.fromkeys(entry.candidate.protocol for entry in equal)
         del others[chosen.candidate.protocol]
-        variants = [entry.candidate.label for entry in self.ranking.tied if entry is not chosen]
+        variants = [entry.candidate.label for entry in equal if entry is not chosen]
         ties = f" It is tied with {', '.join(others) or '; '.join(variants)}." if variants else ""
+        for entry, found in undecided:
+            interval = f" ({found.ratio.low:.2f}–{found.ratio.high:.2f}× its latency)" if found.ratio else ""
+            ties += f" It is undecided against {entry.candidate.label}{interval}."
         basis = "measured" if self.measured else "predicted"
         verdict = f"Recommended: {chosen.candidate.label}: {chosen.latencies.mean_ms:.1f} ms a call, {basis}.{ties}"
         if self.current is None:
@@ -129,6 +136,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
                 f"When {loss.region} was lost, {loss.failed_calls} calls failed and the slowest took "
                 f"{loss.slowest_ms / 1e3:.1f} s; afterwards a call took {loss.mean_ms:.0f} ms."
             )
+            if loss.surviving_wait_ms is not None and loss.lost_wait_ms is not None:
+                yield (
+                    f"Clients in the surviving regions waited up to {loss.surviving_wait_ms / 1e3:.1f} s, "
+                    f"and those in {loss.region} up to {loss.lost_wait_ms / 1e3:.1f} s."
+                )
         if (worst := self.worst_failure) is not None:
             scope = "that it survives" if worst.at_once == candidate.survives_replicas else f"of up to {worst.at_once}"
             elected = f", if the next leader is in {worst.leader}" if worst.leader != candidate.leader else ""
@@ -173,7 +185,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return Table("Mean latency of a call, in ms", columns, rows)
 
     def mark(self, entry: Entry) -> str:
-        """Return "best", "tie", "alternative", "dropped" or ""."""
+        """Return "best", "tie", "undecided", "alternative", "dropped" or ""."""
+        undecided = [each for each, _ in self.ranking.undecided]
+        if entry in undecided or (undecided and entry is self.ranking.recommended):
+            return "undecided"
         if entry in self.ranking.tied:
             return "tie" if len(self.ranking.tied) > 1 else "best"
         if entry in self.ranking.alternatives:
@@ -187,10 +202,14 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             candidate, loss = entry.candidate, entry.measurement.loss
             figures = [predict_loss(self.scenario, candidate)]
             if self.measured:
-                figures += [loss.mean_ms, loss.pause_ms, loss.slowest_ms, loss.failed_calls] if loss else [None] * 4
+                figures += (
+                    [loss.mean_ms, loss.pause_ms, loss.surviving_wait_ms, loss.lost_wait_ms, loss.failed_calls]
+                    if loss
+                    else [None] * 5
+                )
             cells = ["–" if figure is None else f"{figure:.0f}" for figure in figures]
             rows.append([candidate.label, critical_region(candidate), *cells])
-        measured = ["measured", "pause", "slowest call", "failed calls"] if self.measured else []
+        measured = ["measured", "pause", "wait elsewhere", "wait there", "failed calls"] if self.measured else []
         return Table("After the loss of a region, in ms", ["configuration", "lost", "predicted", *measured], rows)
 
     def calls_table(self, entry: Entry) -> Table:
@@ -219,6 +238,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             del fields["spec"]
             flags = {
                 "tied": entry in self.ranking.tied,
+                "undecided": self.mark(entry) == "undecided",
                 "deviations": self.deviations([entry]),
                 "rough": entry.rough,
                 "concessions": entry.candidate.concessions,

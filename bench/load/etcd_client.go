@@ -45,6 +45,7 @@ type Report struct {
 	Started []float64 `json:"started,omitempty"` // of the requests that succeeded
 	Ended   []float64 `json:"ended,omitempty"`
 	Failed  []float64 `json:"failed,omitempty"`
+	Reasons []string  `json:"reasons,omitempty"` // one for each of Failed
 }
 
 // errWrong marks a response that the store must not give. It ends the run.
@@ -235,6 +236,7 @@ func main() {
 				report.Ended = append(report.Ended, ended.Seconds())
 			} else {
 				report.Failed = append(report.Failed, ended.Seconds())
+				report.Reasons = append(report.Reasons, err.Error())
 			}
 			lock.Unlock()
 			if err != nil {

@@ -54,6 +54,7 @@ class _Report(msgspec.Struct):
     started: list[float] = []
     ended: list[float] = []
     failed: list[float] = []
+    reasons: list[str] = []
 
 
 def _gopath() -> list[str]:
@@ -111,8 +112,8 @@ class GoGenerator:
         kind = KINDS.index(_KINDS[self._load.request])
         for started, ended in zip(report.started, report.ended, strict=True):
             collector.record(kind, window.start + started, window.start + ended)
-        for ended in report.failed:
-            collector.failure(window.start + ended, RequestFailed(), unknown=True)
+        for ended, reason in zip(report.failed, report.reasons, strict=True):
+            collector.failure(window.start + ended, RequestFailed(reason), unknown=True)
         return collector.finish()
 
 

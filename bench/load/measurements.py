@@ -23,6 +23,7 @@ import numpy.typing as npt
 
 from bench import results
 from bench.results import Latencies, Series, Summary
+from bench.results.error_reasons import add_reason
 from bench.results.records import BLOCKS, STALL_MARGIN_MS
 from bench.results.weighting import Distribution, mixture, weigh, with_latencies
 from bench.workloads.distributions import KINDS
@@ -78,6 +79,7 @@ class Measurements(msgspec.Struct, kw_only=True):
     gap_open: bool = False
     """The longest gap was still open at the end of the measurement interval."""
     errors: dict[str, int] = {}
+    error_reasons: dict[str, list[str]] = {}
     offered: int = 0
     """Operations that an open loop scheduled in the measurement interval."""
     late_ms: float = 0.0
@@ -134,6 +136,7 @@ class LatencyCollector:
         self._slow_spans = bytearray()
         self._failed_spans = bytearray()
         self.errors: dict[str, int] = {}
+        self._error_reasons: dict[str, list[str]] = {}
 
     def record(self, kind: int, started: float, ended: float) -> None:
         """Record a completed closed-loop operation."""
@@ -158,6 +161,7 @@ class LatencyCollector:
             self._failures += not unknown
         name = type(error).__name__
         self.errors[name] = self.errors.get(name, 0) + 1
+        add_reason(self._error_reasons, name, str(error))
 
     def offer(self, intended: float) -> None:
         """Count an open-loop arrival."""
@@ -256,6 +260,7 @@ class LatencyCollector:
             gap_open=since > self._gap,
             waiting_s=since if is_failing else window.measured_to - self._waiting_since,
             errors=self.errors,
+            error_reasons=self._error_reasons,
             offered=self._offered,
             late_ms=float(np.median(late)) * 1e3 if len(late) else 0.0,
             pauses=[*sorted(self._pauses), (self._last - window.start, window.measured_to - window.start)],

@@ -12,10 +12,11 @@ from rich.text import Text
 from bench.output import literal_text
 from bench.report.formatting import duration_text, mean_text
 from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline
-from bench.report.impacts import has_impacts, impact_rows
+from bench.report.impacts import has_impacts, impact_rows, region_title
 from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
+from bench.results.error_reasons import describe_errors
 
 HEADLINE_CALLS: Final = ("start_run", "log_metrics", "log_model", "resolve_alias")
 """The calls that are shown first, if the mix has them. No more calls than these are shown."""
@@ -44,6 +45,9 @@ def print_brief(result_set: ResultSet, console: Console) -> None:
             console.print()
             console.print(literal_text(f"{_lead_in(view, ', ')}longest wait:", "bold"))
             console.print(_wait_table(view))
+        for label in view.labels:
+            if errors := describe_errors(*(run for point in view.of(label) for run in point.runs)):
+                console.print(literal_text(f"{view.name}, {label}: client errors: {errors}", "yellow"))
     if caveats := describe_caveats(views):
         console.print(literal_text(f"Caveats on some results: {'; '.join(caveats)}.", "yellow"))
 
@@ -59,7 +63,7 @@ def _label(view: ExperimentView, point: PointView) -> str:
 def _wait_table(view: ExperimentView) -> Table:
     """Return a column for each region, and a row for each point."""
     regions = view.region_names or [""]
-    grid = _region_grid(["target"], regions)
+    grid = _region_grid(["target"], [region_title(region, view.points) for region in regions])
     for point in view.points:
         waits = {row.region: duration_text(row.longest_wait_ms) for row in impact_rows(point)}
         grid.add_row(literal_text(_label(view, point)), *(waits.get(region, "–") for region in regions))

@@ -15,9 +15,10 @@ from typing import Final
 
 import msgspec
 
-from bench.report.headlines import metric_of
+from bench.report.formatting import ratio_text
+from bench.report.headlines import metric_of, split_by_clients
 from bench.report.method_changes import describe_method_changes
-from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Metric, find_doubt, mean_of
+from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Metric, contrast
 from bench.report.standings import find_disqualification
 from bench.report.views import (
     ExperimentView,
@@ -29,6 +30,7 @@ from bench.report.views import (
     without_interval,
 )
 from bench.results import Estimate, Network, ResultSet, RunResult, Scalar
+from bench.results.error_reasons import describe_errors
 from bench.results.estimates import unpaired_ratio
 from bench.results.inputs import declared_round_trips
 from bench.suites.config import Load
@@ -244,13 +246,30 @@ def _describe_outcome(first: PointView, second: PointView, metric: Metric, *, pa
     unchecked = [side for side, point in sides.items() if point.mark == "not applicable"]
     if len(unchecked) == 1:
         return f"the {unchecked[0]} is not ranked (not checked for consistency)"
-    if doubt := find_doubt(first, second, metric, paired=paired):
-        text = doubt.value
-    else:
-        is_higher = mean_of(second, metric) > mean_of(first, metric)
-        claim = {THROUGHPUT: "leads in throughput", MEAN_LATENCY: "leads in mean latency"}.get(
-            metric, "is disrupted less"
-        )
-        text = f"the {'second' if is_higher == metric.higher_is_better else 'first'} {claim}"
-    drifting = [f"the {side} had no steady state" for side, point in sides.items() if point.drift]
-    return "; ".join([text, *drifting])
+    clauses = [
+        clients + _describe_contrast(first, second, each, paired=paired)
+        for clients, each in split_by_clients([first, second], metric)
+    ]
+    clauses += [f"the {side} had no steady state" for side, point in sides.items() if point.drift]
+    clauses += [
+        f"the {side} served only {point.served_share:.0%} of the offered load"
+        for side, point in sides.items()
+        if point.falls_behind
+    ]
+    clauses += [
+        f"the {side} had client errors: {errors}"
+        for side, point in sides.items()
+        if (errors := describe_errors(*point.runs))
+    ]
+    return "; ".join(clauses)
+
+
+def _describe_contrast(first: PointView, second: PointView, metric: Metric, *, paired: bool) -> str:
+    found = contrast(second, first, metric, paired=paired)
+    name = {THROUGHPUT: "throughput", MEAN_LATENCY: "mean latency"}.get(metric)
+    if found.doubt is None:
+        claim = f"leads in {name}" if name else "is disrupted less"
+        return f"the {'second' if found.outcome == 'better' else 'first'} {claim}"
+    if found.outcome == "undecided" and found.ratio is not None:
+        return f"{found.doubt.value}, at {ratio_text(found.ratio)} the {name or 'disruption'}"
+    return found.doubt.value

@@ -6,6 +6,7 @@ from typing import Final
 
 from bench.report.views import ExperimentView, LatencyView, Mark, PointView
 from bench.results import Estimate, RunResult
+from bench.results.error_reasons import describe_errors
 from bench.suites.faults import RECONFIGURATIONS
 
 SYMBOLS: Final[dict[Mark, str]] = {
@@ -147,8 +148,7 @@ def fault_lines(run: RunResult) -> list[str]:
     if run.summary.failovers or run.summary.leader_probes:
         failovers = f"client failovers{'' if run.faults else ' without a fault'}: {run.summary.failovers}"
         lines.append(f"{run.deployment.label}: {failovers}; probes for a new leader: {run.summary.leader_probes}")
-    if run.errors:
-        errors = ", ".join(f"{count} times {name}" for name, count in sorted(run.errors.items()))
+    if errors := describe_errors(run):
         lines.append(f"{run.deployment.label}: client errors in the whole run: {errors}")
     return lines
 

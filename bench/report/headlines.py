@@ -6,14 +6,26 @@ sentence, and each figure is also in the experiment's tables.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from bench.report.formatting import duration_text, number, percent_text
-from bench.report.impacts import has_impacts, is_closed_loop
-from bench.report.significance import AFFECTED_SHARE, LONGEST_WAIT, MEAN_LATENCY, THROUGHPUT, Metric, mean_of
+from bench.report.formatting import duration_text, number, percent_text, ratio_text
+from bench.report.impacts import has_impacts, is_closed_loop, lost_regions
+from bench.report.peaks import peak_limit, rank_peaks
+from bench.report.significance import (
+    AFFECTED_SHARE,
+    LONGEST_WAIT,
+    LOST_SHARE,
+    MEAN_LATENCY,
+    SURVIVING_SHARE,
+    THROUGHPUT,
+    WAIT_OF_SHARE,
+    Doubt,
+    Metric,
+)
 from bench.report.standings import Entry, Standings, rank_points
 from bench.report.target_names import SIMULATED, explain_symbols
 from bench.report.views import BACKGROUND_CORES_MIN, LOAD_AXES, ExperimentView, PointView
@@ -21,10 +33,16 @@ from bench.results import Manifest, Scalar
 from replica.text.plurals import counted
 
 TITLE_TARGETS_MAX: Final = 5
-NAMED_TARGETS_MAX: Final = 3
-"""A sentence gives the figures of this many leaders. Of the other targets it names the best and the worst."""
+NAMED_TARGETS_MAX: Final = 5
+"""A sentence gives the figures of this many leaders. Of the other targets it gives the range."""
 
 CLAUSES_MAX: Final = 3
+
+STANDING_TITLES: Final = ("ranked by", "target", "figure", "standing", "ratio to the first")
+STANDING_NOTE: Final = (
+    "Equal: no target is more than 5% better. Undecided: the runs show neither that, nor that it is worse. "
+    "The intervals allow for the number of targets."
+)
 
 _PLAIN_CAVEATS: Final = {
     "client-bound": "limited by the load generator (client-bound)",
@@ -79,6 +97,7 @@ def describe_caveats(views: Sequence[ExperimentView]) -> list[str]:
         for point in points
         for flag in point.flags()
     )
+    flags = (re.sub(r"served \d+% of", "served only part of", flag) for flag in flags)
     return list(
         dict.fromkeys(flag for flag in flags if flag not in in_title and not flag.startswith("background load"))
     )
@@ -98,24 +117,57 @@ def metric_of(view: ExperimentView) -> Metric:
     return THROUGHPUT if view.ranked_by == "throughput" else MEAN_LATENCY
 
 
+def split_by_clients(points: Sequence[PointView], metric: Metric) -> list[tuple[str, Metric]]:
+    """Return the metrics to report, each with its scope. A lost region's clients must also find another replica."""
+    if metric == AFFECTED_SHARE and (lost := lost_regions(points)):
+        return [("in the surviving regions, ", SURVIVING_SHARE), (f"in {_join(lost)} (lost), ", LOST_SHARE)]
+    return [("", metric)]
+
+
+def _clauses(view: ExperimentView) -> list[tuple[str, Standings]]:
+    """Return the comparisons that decide an experiment, each with the words that say where it holds."""
+    if view.axis in LOAD_AXES and view.numeric and metric_of(view) in {THROUGHPUT, MEAN_LATENCY}:
+        return _ends_of_load(view)
+    metrics = split_by_clients(view.points, metric_of(view))
+    if len(view.values) == 1:
+        return [(clients, rank_points(view.points, metric)) for clients, metric in metrics]
+    return [(clients + at, standings) for clients, metric in metrics for at, standings in _along_axis(view, metric)]
+
+
+def standing_rows(view: ExperimentView) -> list[tuple[str, ...]]:
+    """Return the `STANDING_TITLES` of every target in the headline's comparisons; none without repetitions."""
+    if sum(len(point.usable) > 1 for point in view.points) < 2 or len(view.labels) < 2:
+        return []
+    wording = _Wording(view)
+    names = {THROUGHPUT: "operations/s", MEAN_LATENCY: "mean latency", LONGEST_WAIT: "longest wait"}
+    return [
+        (
+            "" if index else scope + names.get(standings.metric, "affected load"),
+            entry.point.label,
+            wording.figure(entry, standings.metric),
+            entry.standing,
+            ratio_text(None if standings.entries[0].point.harness_limited else entry.ratio),
+        )
+        for scope, standings in _clauses(view)
+        for index, entry in enumerate(standings.entries)
+        if len(standings.entries) > 1
+    ]
+
+
 def headline(view: ExperimentView) -> str:
-    """Return the sentence that says who leads by how much, or that it is too close to call."""
+    """Return the sentence that says who leads by how much, who is equal, or that the lead is undecided."""
     if not any(point.usable for point in view.points):
         return "No run has measurements."
-    metric = metric_of(view)
-    if len(view.values) == 1:
-        clauses = [("", rank_points(view.points, metric))]
-    elif view.axis in LOAD_AXES and view.numeric and metric in {THROUGHPUT, MEAN_LATENCY}:
-        clauses = _ends_of_load(view)
-    else:
-        clauses = _along_axis(view, metric)
+    clauses = _clauses(view)
     wording = _Wording(view)
     sentence = "; ".join(scope + wording.clause(standings) for scope, standings in clauses)
     unranked = {label: reason for _, standings in clauses for label, reason in standings.unranked.items()}
     if unranked:
         sentence += ". Not ranked: " + "; ".join(f"{wording.name(label)} ({why})" for label, why in unranked.items())
-    ranked = [entry.point for _, standings in clauses for entry in (*standings.leaders, *standings.others)]
-    if drifts := [wording.drift(point) for point in ranked if point.drift]:
+    ranked = [entry.point for _, standings in clauses for entry in standings.entries]
+    if overloads := [wording.overload(point) for point in ranked if point.overload.startswith("overloaded")]:
+        sentence += f". Overloaded, so a lower rate may serve more: {'; '.join(dict.fromkeys(overloads))}"
+    if drifts := [wording.drift(point) for point in ranked if point.drift and not point.falls_behind]:
         sentence += f". No steady state, so a longer warm-up may change the result: {'; '.join(dict.fromkeys(drifts))}"
     # A target's name keeps its case.
     return (sentence[0].upper() + sentence[1:] if clauses[0][0] else sentence) + "."
@@ -140,16 +192,15 @@ def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
     clauses = [(_scope(view, lightest), rank_points(_points_at(view, lightest), MEAN_LATENCY))]
     if "throughput" not in view.compared_by:
         return [*clauses, (_scope(view, heaviest), rank_points(_points_at(view, heaviest), MEAN_LATENCY))]
-    # A violation at any load disqualifies the target, and not only that point.
-    peaks = [
-        max(view.of(label), key=lambda point: (point.mark == "violation", mean_of(point, THROUGHPUT)))
-        for label in view.labels
-    ]
-    scope = "at the highest load measured, " if view.unsaturated == view.labels else "at peak throughput, "
-    if view.unsaturated and view.unsaturated != view.labels:
-        names = _join([_Wording(view).name(label) for label in view.unsaturated])
-        scope = f"at peak throughput (still rising for {names}), "
-    return [*clauses, (scope, rank_points(peaks, THROUGHPUT))]
+    if any(point.offered for point in view.points):
+        scope = "at peak throughput, "
+    elif view.unsaturated == view.labels:
+        scope = "at the highest load measured, "
+    else:  # a closed loop gives no upper bound on a peak between its loads
+        names = [_Wording(view).name(label) for label in view.unsaturated]
+        rising = f" (still rising for {_join(names)})" if names else ""
+        scope = f"at each target's best measured load{rising}, "
+    return [*clauses, (scope, rank_peaks(view))]
 
 
 def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standings]]:
@@ -177,6 +228,7 @@ class _Wording:
     """Puts the standings of one experiment into words."""
 
     def __init__(self, view: ExperimentView) -> None:
+        self._view = view
         self._is_virtual = all(point.simulated for point in view.points)
         self._is_swept = len(view.values) > 1
         self._is_closed_loop = any(map(is_closed_loop, view.points))
@@ -190,72 +242,94 @@ class _Wording:
         at = f" at {point.value}" if self._is_swept else ""
         return f"{self.name(point.label)}{at} (latency still {point.drift})"
 
+    def overload(self, point: PointView) -> str:
+        """Name a point that did not keep up with its load."""
+        served = number(point.served_share * point.offered)
+        return f"{self.name(point.label)} ({served} of {number(point.offered)} operations/s)"
+
     def clause(self, standings: Standings) -> str:
         """Say who leads, with the figures."""
-        leaders, others, metric = standings.leaders, standings.others, standings.metric
-        if not leaders:
+        entries, metric = standings.entries, standings.metric
+        if not standings.leaders:
             return "nothing can be ranked"
-        best, entries = leaders[0], [*leaders, *others]
+        best = entries[0]
         if len(entries) == 1:
             return f"{self.name(best.point.label)} had {self._described(best, metric)}"
         if metric in {THROUGHPUT, MEAN_LATENCY} and any(entry.point.harness_limited for entry in entries[1:]):
             limited = self._names([entry for entry in entries if entry.point.harness_limited])
             return f"no winner can be named, because the load generator limited {limited}"
+        worse = [self._against(entry, best, metric) for entry in standings.others]
+        if len(worse) > 2:
+            worse = [f"{len(worse)} others, from {worse[0]} to {worse[-1]}"]
         if standings.doubt is None:
             verb = "leads" if metric in {THROUGHPUT, MEAN_LATENCY} else "is disrupted least,"
-            text = f"{self.name(best.point.label)} {verb} with {self._described(best, metric)}"
-        else:
-            describe = self._figure if best.value else self._described
-            rest = [describe(entry, metric) for entry in leaders[1:]]
-            figures = _join([self._described(best, metric), *rest])
-            if len(leaders) > NAMED_TARGETS_MAX:
-                figures = f"{self._described(best, metric)} to {rest[-1]}"
-            text = f"{self._names(leaders)} are {standings.doubt.value}, with {figures}"
-        if not others:
-            return text
-        named = [self._against(entry, best, metric) for entry in others]
-        if len(named) > 2:
-            return f"{text}, against {named[0]}, the next, and {named[-1]}, the last of {len(entries)}"
-        return f"{text}, against {_join(named)}"
+            return f"{self.name(best.point.label)} {verb} with {self._described(best, metric)}, against {_join(worse)}"
+        text = self._without_winner(standings.leaders, standings.doubt, metric)
+        return f"{text}; worse: {_join(worse)}" if worse else text
+
+    def _without_winner(self, leaders: Sequence[Entry], doubt: Doubt, metric: Metric) -> str:
+        best, *rest = leaders[:NAMED_TARGETS_MAX]
+        first = self._described(best, metric)
+        unnamed = [f"{len(leaders) - NAMED_TARGETS_MAX} more"] * (len(leaders) > NAMED_TARGETS_MAX)
+        if doubt == Doubt.EQUAL:
+            figures = [first, *(self.figure(entry, metric) for entry in rest), *unnamed]
+            return f"{self._names(leaders)} are {doubt.value}, with {_join(figures)}"
+        figures = [f"{first} for {self.name(best.point.label)}", *(self._against(each, best, metric) for each in rest)]
+        text = f"the lead is {doubt.value}, with {_join(figures + unnamed)}"
+        if equal := [entry for entry in leaders if entry.standing == "equal"]:
+            text += f", though none is over 5% better than {self._names(equal)}"
+        return text
 
     def _names(self, entries: Sequence[Entry]) -> str:
         return _join([self.name(entry.point.label) for entry in entries])
 
     def _against(self, entry: Entry, best: Entry, metric: Metric) -> str:
+        """Return a figure with its ratio if it is worse, and otherwise with the ratio's interval."""
         # A leader that nothing disrupted has no share, whose words would say what this one is.
-        text = self._figure(entry, metric) if best.value else self._described(entry, metric)
-        if metric != AFFECTED_SHARE and best.value and not best.point.harness_limited:
-            text += f" ({entry.value / best.value:.2f}×)"
+        text = self.figure(entry, metric) if best.value else self._described(entry, metric)
+        if entry.ratio is not None and not best.point.harness_limited:
+            if entry.standing != "worse":
+                text = f"{text} ({entry.ratio.low:.2f}–{entry.ratio.high:.2f}×)".replace(") (", ", share ")
+            elif metric not in WAIT_OF_SHARE:
+                text += f" ({entry.value / best.value:.2f}×)"
         return f"{text} for {self.name(entry.point.label)}"
 
     def _described(self, entry: Entry, metric: Metric) -> str:
         """Return a figure with the words that say what it is."""
         bound = " (limited by the load generator)" if entry.point.harness_limited else ""
         if metric == THROUGHPUT:
-            return f"{number(entry.value)} operations/s{bound}"
+            return f"{self._throughput(entry)} operations/s{bound}"
         if metric == MEAN_LATENCY:
             return f"a mean latency of {number(entry.value)} ms{bound}"
         if metric == LONGEST_WAIT:
             return f"a longest wait of {duration_text(entry.value)}"
+        share, wait = percent_text(entry.value), _wait_text(entry.point, metric)
         if not entry.value:
-            return f"no operation delayed or failed {_wait_text(entry.point)}"
+            return f"no operation delayed or failed {wait}"
         if self._is_closed_loop:
-            share = percent_text(entry.value)
-            return f"clients waiting on delayed or failed operations {share} of the time {_wait_text(entry.point)}"
-        return f"{percent_text(entry.value)} of operations delayed or failed {_wait_text(entry.point)}"
+            return f"clients stalled {share} of the time {wait}"
+        return f"{share} of operations delayed or failed {wait}"
 
-    def _figure(self, entry: Entry, metric: Metric) -> str:
+    def figure(self, entry: Entry, metric: Metric) -> str:
+        """Return a figure without those words."""
         if metric == THROUGHPUT:
-            return number(entry.value)
+            return self._throughput(entry)
         if metric == MEAN_LATENCY:
             return f"{number(entry.value)} ms"
         if metric == LONGEST_WAIT:
             return duration_text(entry.value)
-        return f"{percent_text(entry.value)} {_wait_text(entry.point)}"
+        return f"{percent_text(entry.value)} {_wait_text(entry.point, metric)}"
+
+    def _throughput(self, entry: Entry) -> str:
+        """Return the throughput, or in a sweep of rates the bracket of its peak."""
+        if not (entry.point.offered and self._view.axis in LOAD_AXES and self._view.numeric):
+            return number(entry.value)
+        limit = peak_limit(self._view, entry.point)
+        return f"at least {number(entry.value)}" if math.isinf(limit) else f"{number(entry.value)}–{number(limit)}"
 
 
-def _wait_text(point: PointView) -> str:
-    return f"(longest wait {duration_text(max(map(LONGEST_WAIT.of, point.usable)))})"
+def _wait_text(point: PointView, share: Metric) -> str:
+    return f"(longest wait {duration_text(max(map(WAIT_OF_SHARE[share].of, point.usable)))})"
 
 
 def _join(words: Sequence[str]) -> str:

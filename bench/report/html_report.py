@@ -16,12 +16,15 @@ from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import fault_lines, verdict_text
 from bench.report.headlines import (
+    STANDING_NOTE,
+    STANDING_TITLES,
     describe_caveats,
     describe_noise,
     describe_symbols,
     headline,
     report_subtitle,
     report_title,
+    standing_rows,
 )
 from bench.report.impacts import impact_rows, is_closed_loop
 from bench.report.latency_tables import call_rows, column_titles, region_rows
@@ -80,6 +83,8 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
             totals=_totals(views),
             checked=sum(point.checked for view in views for point in view.points if point.mark == "checked"),
             suite=msgspec.json.format(msgspec.json.encode(folder.manifest.suite), indent=2).decode(),
+            standing_titles=STANDING_TITLES,
+            standing_note=STANDING_NOTE,
             verdict_text=verdict_text,
         )
     )
@@ -97,6 +102,7 @@ def _section(
         "wrong": [row for row in compared if not row.good],
         "view": view,
         "headline": headline(view),
+        "standings": standing_rows(view),
         "ratios": view.compared_by if len(view.labels) > 1 else [],
         "impacts": [row for point in view.points for row in impact_rows(point)],
         "closed_loop": any(map(is_closed_loop, view.points)),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from statistics import fmean
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -11,6 +12,9 @@ from bench.report.formatting import duration_text, percent_text
 from bench.report.views import ExperimentView, PointView
 from bench.results import RunResult
 from bench.results.records import FaultImpact
+
+Clients: TypeAlias = Literal["all", "surviving", "lost"]
+"""Selects clients by whether their region lost its replicas."""
 
 
 class ImpactRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -26,9 +30,14 @@ class ImpactRow(msgspec.Struct, frozen=True, kw_only=True):
     disrupted_s: float
 
     @property
+    def title(self) -> str:
+        """The region's name, marked if it was lost."""
+        return region_title(self.region, [self.point])
+
+    @property
     def text(self) -> str:
         """The row as a sentence that begins with the target."""
-        where = f"in {self.region}, " if self.region else ""
+        where = f"in {self.title}, " if self.region else ""
         longest = f"the longest wait was {duration_text(self.longest_wait_ms)}"
         if not (self.delayed_share or self.failed_share):
             return f"{self.point.label}: {where}no operation was delayed or failed; {longest}"
@@ -51,16 +60,38 @@ def is_closed_loop(point: PointView) -> bool:
     return any(impact.time_share is not None for run in point.usable for impact in run.impacts)
 
 
-def affected_share(run: RunResult) -> float:
-    """Return `FaultImpact.share` over all regions, each weighted by its share of the clients."""
-    weights = [run.client_shares.get(impact.region, 1.0) for impact in run.impacts]
-    return fmean([impact.share for impact in run.impacts], weights)
+def lost_regions(points: Sequence[PointView]) -> list[str]:
+    """Return the client regions that were lost; none unless every run has both lost and surviving ones."""
+    runs = [run for point in points for run in point.usable]
+    if not all(impacts_on(run, "lost") and impacts_on(run, "surviving") for run in runs):
+        return []
+    return list(dict.fromkeys(impact.region for run in runs for impact in impacts_on(run, "lost")))
 
 
-def longest_wait_ms(run: RunResult) -> float:
+def region_title(region: str, points: Sequence[PointView]) -> str:
+    """Return a region's name, marked if the runs of these points lost it."""
+    lost = [region in run.lost_regions for point in points for run in point.usable]
+    return f"{region} (lost{'' if all(lost) else ' in some runs'})" if any(lost) else region
+
+
+def impacts_on(run: RunResult, clients: Clients) -> list[FaultImpact]:
+    """Return the impact on each region of these clients."""
+    lost = run.lost_regions
+    return [impact for impact in run.impacts if clients in {"all", "lost" if impact.region in lost else "surviving"}]
+
+
+def affected_share(run: RunResult, clients: Clients = "all") -> float:
+    """Return `FaultImpact.share` over the clients' regions, each weighted by its share of the clients."""
+    impacts = impacts_on(run, clients)
+    return fmean(
+        [impact.share for impact in impacts], [run.client_shares.get(impact.region, 1.0) for impact in impacts]
+    )
+
+
+def longest_wait_ms(run: RunResult, clients: Clients = "all") -> float:
     """Return the longest time that a client waited. Runs of 0.6.0 and earlier have only a lower bound for it."""
     if run.impacts:
-        return max(impact.longest_wait_ms for impact in run.impacts)
+        return max(impact.longest_wait_ms for impact in impacts_on(run, clients))
 
     return max(run.summary.max_ms, 1e3 * (run.summary.waiting_s or 0.0))
 

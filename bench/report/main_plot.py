@@ -12,7 +12,7 @@ from bench.report import plots
 from bench.report.axes import WIDTH, set_headline, use_plain_ticks
 from bench.report.formatting import duration_text, number, percent_text
 from bench.report.headlines import metric_of
-from bench.report.impacts import impact_rows, is_closed_loop
+from bench.report.impacts import impact_rows, is_closed_loop, lost_regions, region_title
 from bench.report.plot_selection import PlotSpec
 from bench.report.significance import AFFECTED_SHARE, LONGEST_WAIT, MEAN_LATENCY, THROUGHPUT, Metric, mean_of
 from bench.report.style import FAULT, Palette, figure
@@ -86,11 +86,12 @@ def _groups(
     is_swept = len(view.values) > 1
     for point in (point for value in view.values for point in view.points if point.value == value and point.usable):
         overall = max(map(metric.of, point.usable)) if metric == LONGEST_WAIT else mean_of(point, metric)
-        groups.setdefault(str(point.value) if is_swept else ALL_CLIENTS, []).append((point, overall))
+        if is_swept or not lost_regions(view.points):
+            groups.setdefault(str(point.value) if is_swept else ALL_CLIENTS, []).append((point, overall))
         if view.wide_area and by_region is not None and not is_swept:
             figures = by_region(point)
             for region in filter(figures.__contains__, view.region_names):
-                groups.setdefault(f"in {region}", []).append((point, figures[region]))
+                groups.setdefault(f"in {region_title(region, view.points)}", []).append((point, figures[region]))
     return groups
 
 

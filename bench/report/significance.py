@@ -1,32 +1,28 @@
-"""Decides whether the measurements of two points show that one is better. Every claim of a lead comes from here.
+"""Decides whether one point is better than another, equal to it, or undecided. Every such claim comes from here.
 
-A lead must be large enough to matter, and its confidence interval must exclude a tie. The interval is over the
-repetitions if both points have some. Otherwise it is over the blocks of the runs, where those can show the noise.
-Other programs can slow a whole run alike, so on a busy machine the network's delays must also explain the lead.
+Both a lead and an equality need a confidence interval over repetitions. One run shows neither, because nothing within
+it reveals what shifted all of it, such as a busy machine or the outcome of an election.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from enum import Enum
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Final, Literal, NamedTuple
 
 from bench.report.impacts import affected_share, longest_wait_ms
-from bench.report.views import PointView, paired_ratio
+from bench.report.views import PointView
 from bench.results import Estimate, RunResult, estimate
-from bench.results.blocks import latency_blocks, throughput_blocks
-from bench.results.estimates import unpaired_difference, unpaired_ratio
-from bench.results.weighting import latency_floor_ms
+from bench.results.contrasts import Sample, adjusted_confidence, simultaneous_ratio
+from bench.results.estimates import CONFIDENCE, unpaired_difference
 
 TIE_SHARE: Final = 0.05
-"""Figures that differ by less than this are too close to call, however precise they are."""
+"""The equivalence margin: a smaller difference is no lead, however precise it is."""
 
-SINGLE_RUN_TIE_SHARE: Final = 0.1
-"""The same for one run of real processes, whose blocks do not show how the machine varies between runs."""
-
-FLOOR_GAP_MS: Final = 5.0
-FLOOR_GAP_SHARE: Final = 0.2
-"""Two latency floors must differ by both of these to show a network delay."""
+EQUIVALENCE_CONFIDENCE: Final = 2 * CONFIDENCE - 1
+"""An interval at this level lies within the margin if two one-sided tests pass at `CONFIDENCE` (TOST)."""
 
 
 class Metric(NamedTuple):
@@ -41,95 +37,112 @@ MEAN_LATENCY: Final = Metric(lambda run: run.summary.mean_ms)
 AFFECTED_SHARE: Final = Metric(affected_share)
 LONGEST_WAIT: Final = Metric(longest_wait_ms)
 
+# These need runs with clients both in a lost region and elsewhere; see `bench.report.impacts.lost_regions`.
+SURVIVING_SHARE: Final = Metric(partial(affected_share, clients="surviving"))
+SURVIVING_WAIT: Final = Metric(partial(longest_wait_ms, clients="surviving"))
+LOST_SHARE: Final = Metric(partial(affected_share, clients="lost"))
+LOST_WAIT: Final = Metric(partial(longest_wait_ms, clients="lost"))
+
+WAIT_OF_SHARE: Final = {AFFECTED_SHARE: LONGEST_WAIT, SURVIVING_SHARE: SURVIVING_WAIT, LOST_SHARE: LOST_WAIT}
+"""For each share of the load, the longest wait of the same clients."""
+
 
 class Doubt(Enum):
-    """Why two points cannot be told apart, in the words of a report. A report names the first that applies."""
+    """Why neither of two points leads, in the words of a report. A report names the first that applies."""
 
-    MISSING_CALLS = "too close to call without longer runs (some calls have no samples)"
-    BUSY = "too close to call from one run on a busy machine"
-    SINGLE_RUN = "too close to call without repetitions"
-    NOISE = "too close to call within the noise of the repetitions"
-    SMALL = "too close to call"
+    MISSING_CALLS = "undecided without longer runs (some calls have no samples)"
+    CLIENT_BOUND = "undecided, because the load generator was the limit"
+    SKIPPED_KNEE = "undecided without more rates near the knee"
+    SINGLE_RUN = "undecided without repetitions"
+    NOISE = "undecided within the noise of the repetitions"
+    EQUAL = f"equal within {TIE_SHARE:.0%}"
+
+
+class Contrast(NamedTuple):
+    """What the data show about one point relative to another."""
+
+    outcome: Literal["better", "worse", "equal", "undecided"]
+    doubt: Doubt | None
+    """None if one of them leads."""
+    ratio: Estimate | None = None
+    """The first over the second, with the interval behind the outcome. None if there is no such interval."""
+    is_as_good: bool = False
+    """True if the first is shown to be at most `TIE_SHARE` worse (non-inferiority)."""
 
 
 def mean_of(point: PointView, metric: Metric) -> float:
     """Return the figure that tables print for the metric; 0 without measurements."""
-    figure = point.figure(metric.of)
-    return figure.mean if figure else 0.0
-
-
-def find_doubt(one: PointView, other: PointView, metric: Metric, *, paired: bool = True) -> Doubt | None:
-    """Return None if the point with the better figure leads. Repetitions are ``paired`` if they were interleaved."""
-    if metric == MEAN_LATENCY and (one.lacks_calls or other.lacks_calls):
-        return Doubt.MISSING_CALLS
-    low, high = sorted(mean_of(point, metric) for point in (one, other))
-    if is_tie(low, high):
-        return Doubt.SMALL
-    if min(len(one.usable), len(other.usable)) > 1:
-        return None if _repetitions_differ(one, other, metric, paired=paired) else Doubt.NOISE
-    if not one.simulated and high - low <= SINGLE_RUN_TIE_SHARE * high:
-        return Doubt.SINGLE_RUN
-    if not _excludes(unpaired_difference(_samples(one, metric), _samples(other, metric)), 0):
-        return Doubt.SINGLE_RUN
-    if (one.on_busy_machine or other.on_busy_machine) and not _network_explains(one, other):
-        return Doubt.BUSY
-    return None
+    values = [metric.of(run) for run in point.usable]
+    return math.fsum(values) / max(1, len(values))
 
 
 def is_tie(one: float, other: float) -> bool:
-    """Return True if two figures are too close to call, however precise they are."""
+    """Return True if two figures differ too little for a lead, however precise they are."""
     return abs(one - other) <= TIE_SHARE * max(one, other)
 
 
-def _network_explains(one: PointView, other: PointView) -> bool:
-    """Return True if the slower point's operations wait for more of the network's delays.
+def find_doubt(one: PointView, other: PointView, metric: Metric, *, among: Sequence[PointView] = ()) -> Doubt | None:
+    """Return None if the point with the better figure leads."""
+    return contrast(one, other, metric, among=among).doubt
 
-    Other programs delay some operations much, and others hardly at all. A round trip delays them all. So it shows in
-    the *floor*, the latency of the fastest operations of each kind in each region. A very busy machine raises the
-    floor too, but by less than it spreads the latencies above it. So the gap must also exceed that spread.
+
+def contrast(
+    one: PointView, other: PointView, metric: Metric, *, among: Sequence[PointView] = (), paired: bool = True
+) -> Contrast:
+    """Compare two points, allowing for all comparisons ``among`` the points that are ranked with them.
+
+    Repetitions are ``paired`` if they were interleaved.
     """
-    faster, slower = sorted((one, other), key=lambda point: mean_of(point, MEAN_LATENCY))
-    network = slower.usable[0].network
-    if network is None or network.shaper == "none" or all(link.declared_ms < FLOOR_GAP_MS for link in network.links):
-        return False
-    low_ms, high_ms = (mean_of(point, Metric(latency_floor_ms)) for point in (faster, slower))
-    spread_ms = mean_of(slower, MEAN_LATENCY) - high_ms
-    return high_ms - low_ms >= max(FLOOR_GAP_MS, FLOOR_GAP_SHARE * high_ms, spread_ms)
+    if metric == MEAN_LATENCY and (one.lacks_calls or other.lacks_calls):
+        return Contrast("undecided", Doubt.MISSING_CALLS)
+    if min(len(one.usable), len(other.usable)) < 2:
+        return Contrast("undecided", Doubt.SINGLE_RUN)
+    own, others = _sample(one, metric), _sample(other, metric)
+    if not paired:
+        others = {-1 - repetition: value for repetition, value in others.items()}
+    rest = [_sample(point, metric) for point in among if point is not one and point is not other]
+    result = _contrast_samples(own, others, rest, higher_is_better=metric.higher_is_better)
+    # A client-bound target is at least as fast as measured, so it can only win.
+    not_ahead = {"better": [other], "worse": [one]}.get(result.outcome, [one, other])
+    if metric in {THROUGHPUT, MEAN_LATENCY} and any(point.harness_limited for point in not_ahead):
+        return Contrast("undecided", Doubt.CLIENT_BOUND)
+    return result
 
 
-def _repetitions_differ(one: PointView, other: PointView, metric: Metric, *, paired: bool) -> bool:
-    own, others = ({run.repetition: metric.of(run) for run in point.usable} for point in (one, other))
-    common = sorted(own.keys() & others.keys()) if paired else []
-    if metric not in {THROUGHPUT, MEAN_LATENCY}:  # a fault may have no effect at all, which leaves no ratio
-        if len(common) > 1:
-            return _excludes(estimate([own[repetition] - others[repetition] for repetition in common]), 0)
-        return _excludes(unpaired_difference([*own.values()], [*others.values()]), 0)
-    # These are the intervals that the tables print.
-    if len(common) < 2:
-        return _excludes(unpaired_ratio([*own.values()], [*others.values()]), 1)
-    ratio = paired_ratio(one, other, metric.of)
-    is_exact = ratio is not None and ratio.low is None  # a simulation that no seed changes
-    return is_exact or _excludes(ratio, 1)
+def _sample(point: PointView, metric: Metric) -> Sample:
+    return {run.repetition: metric.of(run) for run in point.usable}
 
 
-def _samples(point: PointView, metric: Metric) -> list[float]:
-    """Return independent values whose mean is the point's figure; none if only repetitions could give them."""
-    if len(point.usable) > 1:
-        return [metric.of(run) for run in point.usable]
-    [run] = point.usable
-    if metric == THROUGHPUT:  # that of real processes follows the machine's speed, which differs between runs
-        return throughput_blocks(run) if point.simulated else []
-    if metric == MEAN_LATENCY and not _mirrors_real_throughput(run):
-        return latency_blocks(run)
-    return []  # a fault happens once in a run, and its effect depends on random timeouts
+def _contrast_samples(own: Sample, others: Sample, rest: Sequence[Sample], *, higher_is_better: bool) -> Contrast:
+    figures, pairs = [*own.values(), *others.values()], math.comb(len(rest) + 2, 2)
+    if not any(figures):
+        return Contrast("equal", Doubt.EQUAL, is_as_good=True)
+    if all(figures):
+        ratio = simultaneous_ratio(own, others, rest, confidence=CONFIDENCE, comparisons=pairs)
+        side = 0 if is_tie(ratio.mean, 1) else _side(ratio, 1)
+    else:  # a fault may have no effect at all, which leaves no ratio
+        ratio, side = None, _side(_difference(own, others, adjusted_confidence(CONFIDENCE, pairs)), 0)
+    if side:
+        is_better = (side > 0) == higher_is_better
+        return Contrast("better" if is_better else "worse", None, ratio, is_as_good=is_better)
+    if ratio is None:
+        return Contrast("undecided", Doubt.NOISE)
+    # Each target but the best can be called as good by mistake, and only by passing its test against the best.
+    bounds = simultaneous_ratio(own, others, rest, confidence=EQUIVALENCE_CONFIDENCE, comparisons=len(rest) + 1)
+    is_not_lower, is_not_higher = _side(bounds, 1 / (1 + TIE_SHARE)) > 0, _side(bounds, 1 + TIE_SHARE) < 0
+    if is_not_lower and is_not_higher:
+        return Contrast("equal", Doubt.EQUAL, bounds, is_as_good=True)
+    return Contrast("undecided", Doubt.NOISE, ratio, is_as_good=is_not_lower if higher_is_better else is_not_higher)
 
 
-def _mirrors_real_throughput(run: RunResult) -> bool:
-    """Return True for a closed loop that waits only for the machine: its latency is the inverse of its throughput."""
-    return not (run.deployment.simulated or run.deployment.topology or run.call_shares or run.summary.offered)
+def _difference(own: Sample, others: Sample, confidence: float) -> Estimate | None:
+    if len(common := own.keys() & others.keys()) > 1:
+        return estimate([own[repetition] - others[repetition] for repetition in common], confidence)
+    return unpaired_difference([*own.values()], [*others.values()], confidence)
 
 
-def _excludes(interval: Estimate | None, tie: float) -> bool:
+def _side(interval: Estimate | None, value: float) -> int:
+    """Return 1 if all of the interval lies above the value, -1 if below, and otherwise 0."""
     if interval is None or interval.low is None or interval.high is None:
-        return False
-    return not interval.low <= tie <= interval.high
+        return 0
+    return (interval.low > value) - (interval.high < value)

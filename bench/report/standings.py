@@ -1,4 +1,4 @@
-"""Ranks the targets of an experiment by one metric, and decides which of them cannot be told from the best.
+"""Ranks the targets of an experiment by one metric, and decides what the data show about each.
 
 A target is ranked only against those with the same guarantees and conditions.
 """
@@ -6,17 +6,23 @@ A target is ranked only against those with the same guarantees and conditions.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from bench.report.formatting import percent_text
-from bench.report.significance import MEAN_LATENCY, Doubt, Metric, find_doubt, mean_of
+from bench.report.significance import MEAN_LATENCY, Contrast, Doubt, Metric, contrast, mean_of
 from bench.report.views import PointView, leader_mismatch
+from bench.results import Estimate
 
 FAILED_SHARE_MAX: Final = 0.05
 """A target is not ranked by its latency if more of its operations failed."""
+
+Standing: TypeAlias = Literal["best", "equal", "undecided", "worse"]
+"""A target is *worse* if another leads it, and *best* if all others are worse. It is *equal*, that is as good as the
+best, if no other can be more than 5 % better. Even the target with the best figure may be *undecided*.
+"""
 
 
 class Entry(NamedTuple):
@@ -24,38 +30,66 @@ class Entry(NamedTuple):
 
     point: PointView
     value: float
+    standing: Standing
+    ratio: Estimate | None
+    """Its `Contrast.ratio` to the entry with the best figure; None for that entry."""
 
 
 class Standings(msgspec.Struct, frozen=True, kw_only=True):
     """The outcome of one comparison."""
 
     metric: Metric
-    leaders: list[Entry]
-    """The best, and those that cannot be told from it. Empty only if nothing can be ranked."""
-    others: list[Entry]
-    """The rest, best first."""
+    entries: list[Entry]
+    """The ranked targets, best figure first."""
     unranked: dict[str, str]
     """The reason for each target that is left out, by its label."""
     doubt: Doubt | None = None
     """Why there are several leaders; None if there are not."""
 
+    @property
+    def leaders(self) -> list[Entry]:
+        """The targets that may be the best. That does not make them equal."""
+        return [entry for entry in self.entries if entry.standing != "worse"]
 
-def rank_points(points: Sequence[PointView], metric: Metric) -> Standings:
-    """Rank one point of each target."""
+    @property
+    def others(self) -> list[Entry]:
+        """The targets that are worse than some other."""
+        return [entry for entry in self.entries if entry.standing == "worse"]
+
+
+def rank_points(
+    points: Sequence[PointView],
+    metric: Metric,
+    *,
+    qualify: Callable[[PointView, PointView, Contrast], Contrast] = lambda _one, _other, found: found,
+) -> Standings:
+    """Rank one point of each target. ``qualify`` may weaken the outcome of each pair."""
     unranked = {point.label: reason for point in points if (reason := find_disqualification(point, metric))}
-    valid = [point for point in points if point.label not in unranked]
-    unranked |= _unlike_the_rest(valid)
-    entries = [Entry(point, mean_of(point, metric)) for point in valid if point.label not in unranked]
-    entries.sort(key=lambda entry: entry.value, reverse=metric.higher_is_better)
-    doubts = {entry.point.label: find_doubt(entry.point, entries[0].point, metric) for entry in entries[1:]}
-    leaders = entries[:1] + [entry for entry in entries[1:] if doubts[entry.point.label]]
-    return Standings(
-        metric=metric,
-        leaders=leaders,
-        others=[entry for entry in entries if entry not in leaders],
-        unranked=unranked,
-        doubt=next((doubt for doubt in Doubt if doubt in doubts.values()), None),
-    )
+    unranked |= _unlike_the_rest([point for point in points if point.label not in unranked])
+    ranked = [point for point in points if point.label not in unranked]
+    ranked.sort(key=lambda point: mean_of(point, metric), reverse=metric.higher_is_better)
+    contrasts = {
+        one.label: {
+            other.label: qualify(one, other, contrast(one, other, metric, among=ranked))
+            for other in ranked
+            if other is not one
+        }
+        for one in ranked
+    }
+    leaders = [label for label, row in contrasts.items() if all(each.outcome != "worse" for each in row.values())]
+
+    def entry_of(point: PointView) -> Entry:
+        row = contrasts[point.label]
+        standing: Standing = "best" if point.label in leaders else "worse"
+        if standing == "best" and len(leaders) > 1:
+            standing = "equal" if all(row[label].is_as_good for label in row.keys() & leaders) else "undecided"
+        return Entry(
+            point, mean_of(point, metric), standing, None if point is ranked[0] else row[ranked[0].label].ratio
+        )
+
+    doubts = {contrasts[one][other].doubt for one in leaders for other in leaders if one != other}
+    doubt = next((doubt for doubt in Doubt if doubt in doubts), None)
+    return Standings(metric=metric, entries=[*map(entry_of, ranked)], unranked=unranked, doubt=doubt)
 
 
 def find_disqualification(point: PointView, metric: Metric) -> str:

@@ -25,6 +25,7 @@ from bench.report.formatting import (
     share_text,
     verdict_short,
 )
+from bench.report.headlines import STANDING_NOTE, STANDING_TITLES, standing_rows
 from bench.report.impacts import impact_rows
 from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
@@ -93,6 +94,17 @@ def _figures(view: ExperimentView, point: PointView, ratios: Sequence[str]) -> l
         if metric in ratios:
             cells.append("1" if point.label == view.baseline else ratio_text(view.ratio_to_baseline(point, metric)))
     return [*cells, mean_text(point.p50), mean_text(point.p99)]
+
+
+def standings_table(view: ExperimentView, rows: Sequence[Sequence[str]]) -> Table:
+    """Return the table behind an experiment's headline."""
+    grid = Table(title=literal_text(f"{view.title}: standings"), title_justify="left", title_style="bold")
+    for title in STANDING_TITLES:
+        grid.add_column(title, overflow="fold")
+    for row in rows:
+        grid.add_row(*map(literal_text, row))
+    grid.caption, grid.caption_justify = STANDING_NOTE, "left"
+    return grid
 
 
 def latency_table(view: ExperimentView, rows: Sequence[LatencyRow]) -> Table:
@@ -206,6 +218,8 @@ def _print_experiment(view: ExperimentView, out: Console) -> None:
     """Print an experiment's tables, its faults, and the reasons for its verdicts."""
     runs = [run for point in view.points for run in point.usable]
     out.print(table(view))
+    if standings := standing_rows(view):
+        out.print(standings_table(view, standings))
     for rows in filter(None, (region_rows(view), call_rows(view))):
         out.print(latency_table(view, rows))
     if any(run.load.get("request") for run in runs):

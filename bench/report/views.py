@@ -329,6 +329,31 @@ class PointView(msgspec.Struct, kw_only=True):
         """True if a run has no sample of some call in some region, so that its latency is that of another mix."""
         return any(run.call_shares and _unmeasured(run) for run in self.usable)
 
+    @property
+    def offered(self) -> float:
+        """The mean offered load in operations per second; 0 for a closed loop."""
+        return statistics.fmean([run.summary.offered for run in self.usable] or [0.0])
+
+    @property
+    def served_share(self) -> float:
+        """The fraction of an open loop's offered load that was completed; 1 for a closed loop."""
+        return statistics.fmean(run.summary.throughput for run in self.usable) / self.offered if self.offered else 1.0
+
+    @property
+    def falls_behind(self) -> bool:
+        """True if the target did not keep up with an open loop, by more than a short run misses by chance."""
+        share = self.served_share
+        due = sum(run.summary.offered * (run.measured_s[1] - run.measured_s[0]) for run in self.usable)
+        return share < SERVED_SHARE_MIN and (1 - share) * due > math.sqrt(due)
+
+    @property
+    def overload(self) -> str:
+        """The caveat of a point that falls behind; otherwise empty. A fault may be the cause instead of the load."""
+        if not self.falls_behind:
+            return ""
+        cause = "" if any(run.faults for run in self.usable) else "overloaded: "
+        return f"{cause}served {self.served_share:.0%} of the offered load"
+
     def flags(self) -> list[str]:
         """Return the caveats to show next to the measurements."""
         runs, client_bound = self.usable, self.harness_limited
@@ -340,6 +365,7 @@ class PointView(msgspec.Struct, kw_only=True):
         networks = [run.network for run in runs if run.network is not None]
         caveats = {
             "simulated": self.simulated,
+            self.overload: self.falls_behind,
             "client-bound": client_bound,
             "near unreplicated bound": not client_bound and any(run.near_null for run in runs),
             f"no samples of {', '.join(unmeasured)}": unmeasured,
@@ -470,7 +496,7 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         result = []
         for label in self.labels if self.axis in LOAD_AXES and self.numeric else []:
             curve = [(float(point.value), point.throughput.mean) for point in self.of(label) if point.throughput]
-            if len(curve) > 1:
+            if len(curve) > 1 and not self.of(label)[-1].falls_behind:
                 (load, rate), (last_load, last_rate) = curve[-2:]
                 if last_rate / rate > (last_load / load) ** KNEE_SLOPE:
                     result.append(label)

@@ -1,4 +1,4 @@
-"""What the blocks of a run show: how precise its figures are, and whether its latency was still drifting.
+"""What the blocks of a run show: whether its latency was still drifting.
 
 Consecutive operations wait in the same queues, so they are not independent samples. The `BLOCKS` equal parts of the
 measurement interval nearly are (the method of batch means). They cannot show noise that lasts as long as the run.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from statistics import fmean, variance
 from typing import Final
 
@@ -100,6 +101,7 @@ def ratio_of_means(pairs: Sequence[tuple[float, float]], confidence: float = CON
     return Estimate(mean=quotient, low=quotient / factor, high=quotient * factor, count=count, confidence=confidence)
 
 
+@lru_cache(maxsize=256)
 def t_quantile(confidence: float, degrees_of_freedom: float) -> float:
     """Return the critical value of Student's t distribution for a two-sided interval."""
     from scipy.special import stdtrit  # slow to import, and scipy.stats takes a second more

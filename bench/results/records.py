@@ -275,6 +275,8 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """What the replica's peers saw: refused connections, which start a fast failover, or silence. It is empty if the
     replica went on answering, and in runs of 0.8.0 and earlier.
     """
+    lost_regions: list[str] | None = None
+    """The regions whose replicas it all took down or cut off; None if not recorded, as up to 0.9.0."""
 
     @property
     def is_late(self) -> bool:
@@ -532,6 +534,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     """Digests of its topology, workload, code, fault schedule, hosts and simulated costs, if it has them."""
     impacts: list[FaultImpact] = []
     """The effect of the faults on each client region; empty without faults, and in runs of 0.6.0 and earlier."""
+    error_reasons: dict[str, list[str]] = {}
+    """The first distinct messages of each type in ``errors``; empty in runs of 0.9.0 and earlier."""
 
     @property
     def usable(self) -> bool:
@@ -554,6 +558,16 @@ class RunResult(msgspec.Struct, kw_only=True):
         wanted = self.deployment.leader
         may_move = any(fault.address for fault in self.faults)
         return bool(wanted) and (self.leader != wanted or (self.leader_at_end != wanted and not may_move))
+
+    @property
+    def lost_regions(self) -> set[str]:
+        """The regions that lost all their replicas to a fault before the end of the measurement interval."""
+        lost: set[str] = set()
+        for fault in self.faults:
+            if fault.at_s < self.measured_s[1]:
+                named = [region for region in self.regions if fault.detail == f"{fault.kind} region {region}"]
+                lost.update(named if fault.lost_regions is None else fault.lost_regions)
+        return lost
 
     @property
     def early_faults(self) -> list[FaultEvent]:

@@ -17,7 +17,6 @@ from bench.results.histograms import (
     add_scaled,
     average_ms,
     decode_histogram,
-    encode_histogram,
     new_histogram,
     percentile_ms,
 )
@@ -98,16 +97,6 @@ def weighted_latencies(run: RunResult, *, region: str | None = None, kind: str |
         entry for entry in reported_latencies(run) if region in {None, entry.region} and kind in {None, entry.kind}
     ]
     return weigh(selected, run.client_shares, run.call_shares)
-
-
-def latency_floor_ms(run: RunResult) -> float:
-    """Return the run's mean latency if every operation had been as fast as the fastest of its kind in its region."""
-    floors = []
-    for entry in reported_latencies(run):
-        measured, floor = decode_histogram(entry.hdr), new_histogram()
-        floor.record_value(measured.get_min_value(), measured.get_total_count())
-        floors.append(replace(entry, hdr=encode_histogram(floor)))
-    return weigh(floors, run.client_shares, run.call_shares).mean_ms
 
 
 def with_latencies(summary: Summary, distribution: Distribution) -> Summary:

@@ -190,6 +190,7 @@ class Timeline:
         except (ClusterError, admin.AdminError) as error:
             event.error = str(error)
             return
+        event.lost_regions = fault.lost_regions(fault.group or (event.replica,), self._regions())
         event.at_s = min(event.at_s, self._now())
         self._active.append(active)
         self._schedule_healing([active], fault.for_s)
@@ -211,7 +212,11 @@ class Timeline:
                 event.error = str(error)
             else:
                 self._active.append(part)
+        event.lost_regions = [] if event.error else fault.lost_regions(members, self._regions())
         self._schedule_healing(parts, fault.for_s)
+
+    def _regions(self) -> dict[int, str]:
+        return {entry.replica: entry.region for entry in self._members.layout.replicas}
 
     def _schedule_healing(self, parts: list[_ActiveFault], after_s: float) -> None:
         """Heal the parts of one fault after a time; with 0, they last until the run ends."""

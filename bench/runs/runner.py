@@ -29,6 +29,7 @@ from bench.results import (
     Manifest,
     RunResult,
 )
+from bench.results.error_reasons import describe_errors
 from bench.results.inputs import CODE_INPUTS
 from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
@@ -482,7 +483,7 @@ class _SuiteRunner:
         if dead:
             run.failure = await self._describe_failure("it was not running at the end")
         elif not run.summary.operations:
-            errors = ", ".join(f"{count} times {name}" for name, count in sorted(run.errors.items()))
+            errors = describe_errors(run)
             run.failure = await self._describe_failure(f"no operation was completed ({errors or 'and none failed'})")
 
     async def _describe_failure(self, reason: str) -> Failure:

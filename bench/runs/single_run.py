@@ -17,6 +17,7 @@ from bench.load.generator_pool import GeneratorPool
 from bench.load.history import WHOLE_MAX
 from bench.load.measurements import Window, longest_pause, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
+from bench.results.error_reasons import merge_reasons
 from bench.runs.attribution import Observer, assign_client_shares
 from bench.runs.fault_impact import measure_impacts
 from bench.runs.faults import Timeline, make_timeline
@@ -101,7 +102,7 @@ async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
         measured = await generator.finish(window)
     run.summary, run.series, run.latencies = merge([("", measured)], window, open_loop=False)
     run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
-    run.errors = measured.errors
+    run.errors, run.error_reasons = measured.errors, measured.error_reasons
     run.verdict = RunVerdict(answer="unknown", reason="etcd's Go client records no history; replicas are compared")
     run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.digests)
 
@@ -277,6 +278,7 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count
+    run.error_reasons = merge_reasons(each.measured.error_reasons for each in outputs)
     if window.measured_s > plan.load.seconds * 1.001:
         run.notes.append(
             f"{plan.label}{f' at {plan.point.value}' if plan.point.axis else ''}: measured for "

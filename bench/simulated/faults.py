@@ -75,6 +75,7 @@ class FaultInjector:
             (event.replica,) = replicas
         if isinstance(fault.replica, str):
             event.detail = f"{replace(fault, replica=event.replica).text()} ({fault.replica})"
+        event.lost_regions = fault.lost_regions(replicas, self._regions)
         self._active.append(_ActiveFault(fault, event, replicas))
         self._update()
         if fault.for_s:

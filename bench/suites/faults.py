@@ -179,6 +179,13 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             return "refused" if outlives_process else "silent"
         return "silent" if self.kind in {"pause", "partition", "power-off"} else ""
 
+    def lost_regions(self, replicas: Sequence[int], regions: Mapping[int, str]) -> list[str]:
+        """Return the regions that have no replica left if the fault hits ``replicas``, given each member's region."""
+        lost = set(replicas) if self.address_state() else set()
+        if self.kind == "partition" and 2 * len(lost) > len(regions):
+            lost = regions.keys() - lost  # the minority is cut off, whichever side the fault names
+        return sorted({*regions.values()} - {region for member, region in regions.items() if member not in lost} - {""})
+
     def text(self) -> str:
         """Describe the fault for a plot or a table."""
         if self.region:

@@ -78,6 +78,7 @@ def bench(invoke, monkeypatch):
 def test_only_a_difference_beyond_the_noise_decides(bench, raft_ms, tied, recommended):
     advice = json.loads(bench.measure({"multipaxos": [40] * 3, "raft": raft_ms}).stdout)
     assert [entry["protocol"] for entry in advice["ranking"] if entry["tied"]] == tied
+    assert advice["recommended"]["undecided"] == (raft_ms == [20, 45, 30])
     assert advice["recommended"]["protocol"] == recommended
 
 
@@ -150,5 +151,5 @@ def test_runs_that_lack_samples_of_a_call_name_no_winner(bench, monkeypatch, sam
     monkeypatch.setattr(bench, "read", with_slow_reads)
     result = bench.measure({"multipaxos": [40] * 3, "raft": [40] * 3}, "--protocol multipaxos,raft --workload uniform")
     output = " ".join(result.output.split())
-    assert "It is tied with raft" in output
+    assert "It is undecided against raft" in output
     assert "no samples of read" in output

@@ -20,6 +20,7 @@ from bench.report.table_export import rows_of
 from bench.report.target_names import display_name
 from bench.results import FaultEvent, RunVerdict, Summary, read_results
 from bench.runs.fault_impact import measure_impacts
+from bench.suites.faults import parse_faults
 from tests.unit.bench.result_fixtures import conflict, failed, resources, run_result, write_results
 
 pytestmark = pytest.mark.heavy
@@ -87,20 +88,23 @@ BEYOND_SATURATION = [
 @pytest.mark.parametrize(
     ("by_label", "sentence"),
     [
-        ({"a": [100], "b": [200]}, "b and a are too close to call without repetitions, with 200 operations/s and 100."),
+        (
+            {"a": [100], "b": [200]},
+            "the lead is undecided without repetitions, with 200 operations/s for b and 100 for a.",
+        ),
         ({"a": [100] * 2, "b": [200] * 2}, "b leads with 200 operations/s, against 100 (0.50×) for a."),
-        ({"a": [100] * 2, "b": [104] * 2}, "b and a are too close to call, with 104 operations/s and 100."),
+        ({"a": [100] * 2, "b": [104] * 2}, "b and a are equal within 5%, with 104 operations/s and 100."),
         ({"a": [100, 110, 120], "b": [108, 119, 130]}, "b leads with 119 operations/s, against 110 (0.92×) for a."),
         (
             {"a": [100, 200, 150], "b": [220, 120, 200], "c": [10, 10, 10]},
             (
-                "b and a are too close to call within the noise of the repetitions, with 180 operations/s and 150, "
-                "against 10 (0.06×) for c."
+                "the lead is undecided within the noise of the repetitions, with 180 operations/s for b and "
+                "150 (0.18–3.90×) for a; worse: 10 (0.06×) for c."
             ),
         ),
         (
             {"a": [100] * 2, "b": [200] * 2, "c": [300] * 2, "d": [400] * 2},
-            "d leads with 400 operations/s, against 300 (0.75×) for c, the next, and 100 (0.25×) for a, the last of 4.",
+            "d leads with 400 operations/s, against 3 others, from 300 (0.75×) for c to 100 (0.25×) for a.",
         ),
         ({"a": [100]}, "a had 100 operations/s."),
     ],
@@ -151,8 +155,37 @@ def test_the_load_generator_decides_no_lead(said):
 def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
     assert said(repeated(BEYOND_SATURATION)) == (
         "At 100 operations/s, b leads with a mean latency of 6.7 ms, against 16.8 ms (2.51×) for a; "
-        "at the highest load measured, a leads with 800 operations/s, against 400 (0.50×) for b."
+        "at peak throughput, the lead is undecided without more rates near the knee, with 800–900 operations/s for a "
+        "and 400–900 for b. Overloaded, so a lower rate may serve more: a (800 of 900 operations/s); "
+        "b (400 of 900 operations/s)."
     )
+
+
+def test_a_peak_leads_if_it_exceeds_a_rate_that_overloaded_the_other(said):
+    runs = [*BEYOND_SATURATION, open_loop("a", 600, 600.0, 20.0), open_loop("b", 600, 450.0, 900.0)]
+    assert "at peak throughput, a leads with 800–900 operations/s, against 450–600 for b." in said(repeated(runs))
+
+
+def shown_everywhere(path):
+    """Return the brief answer, the tables, the page, the export, and the comparison of the targets a and b."""
+    stored = read_results(path)
+    texts = [html.unescape(write_report(stored).read_text()), str(rows_of([stored]))]
+    for show in (print_brief, print_tables):
+        show(stored, Console(file=(output := io.StringIO()), width=400))
+        texts.append(output.getvalue())
+    return [*texts, CliRunner().invoke(bench, ["compare", f"{path}:a", f"{path}:b", "--json"]).output]
+
+
+@pytest.mark.usefixtures("unrendered_plots")
+def test_an_overload_and_the_reason_for_errors_are_shown_everywhere(tmp_path):
+    collector = LatencyCollector(WINDOW, 1.0, open_loop=True)
+    for message in ["database space\nexceeded"] * 2 + [f"key {key}" for key in range(7)]:
+        collector.failure(2.0, OSError(message), unknown=False)
+    measured, run = collector.finish(), open_loop("a", 4000, 1000.0, 900.0)
+    run.errors, run.error_reasons = measured.errors, measured.error_reasons
+    for text in shown_everywhere(write_results(tmp_path, [run, open_loop("b", 4000, 4000.0, 5.0)])):
+        assert re.search(r"served (only )?(25%|part) of the offered load", text)
+        assert "9 times OSError (database space exceeded; key 0; key 1)" in text
 
 
 def test_a_change_of_the_lead_along_an_axis_is_named(said):
@@ -183,7 +216,10 @@ def test_every_ratio_is_of_the_figure_on_its_left(tmp_path, runs, ratios):
     stored = read_results(write_results(tmp_path, runs))
     print_tables(stored, Console(file=(output := io.StringIO()), width=200))
     page = write_report(stored).read_text()
-    in_terminal = [line.split("│") for line in output.getvalue().splitlines() if "│" in line]
+    page = re.sub(r'<table class="standings">.*?</table>', "", page, flags=re.DOTALL)
+    in_terminal = [
+        line.split("│") for line in output.getvalue().partition(": standings")[0].splitlines() if "│" in line
+    ]
     on_page = [
         re.findall(r"<td.*?>(.*?)</td>", row) for row in re.findall(r"<tr>.*?</tr>", page, re.DOTALL) if "<td" in row
     ]
@@ -263,10 +299,11 @@ def test_an_outage_of_some_keys_is_not_taken_for_a_short_pause(tmp_path, monkeyp
     monkeypatch.chdir(tmp_path)
     (tmp_path / "loss.toml").write_text(REGION_LOSS)
     done = CliRunner().invoke(bench, shlex.split("suite loss.toml --no-report --into out"), catch_exceptions=False)
-    assert "loss: single and zoned are too close to call without repetitions" in done.output
+    assert "loss: In the surviving regions, the lead is undecided without repetitions" in done.output
     assert re.search(r"zoned: in california, \d\d% of the operations were delayed.* wait was [34]\.\d s", done.output)
     stored = read_results("out")
     zoned, single = stored.runs
+    assert zoned.faults[0].lost_regions == ["ohio"]
     assert zoned.faults[0].pause_ms < single.faults[0].pause_ms, "the pause keeps its meaning"
     assert all(0.1 < row["fault_share"] < 0.4 for row in rows_of([stored]) if row["target"] == "zoned")
 
@@ -311,17 +348,45 @@ def test_a_closed_loop_is_ranked_by_time_since_any_outage_delays_one_operation()
 
 def test_a_closed_loop_says_for_how_long_its_clients_were_stalled(said):
     run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (3.0, 7.0)], callers=[1])])
-    assert said([run]) == "a had clients waiting on delayed or failed operations 40% of the time (longest wait 4.0 s)."
+    assert said([run]) == "a had clients stalled 40% of the time (longest wait 4.0 s)."
 
 
 def test_a_fault_without_effect_says_so(said):
     run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 4.04)])])
     assert said([run]) == "a had no operation delayed or failed (longest wait 40 ms)."
     other = run_result("x", "b", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 6.0)])])
-    assert "too close to call without repetitions" in said([run, other])
+    assert "undecided without repetitions" in said([run, other])
     assert said(repeated([run, other])).endswith(
         "against 50% of operations delayed or failed (longest wait 2.0 s) for b."
     )
+
+
+@pytest.mark.usefixtures("unrendered_plots")
+@pytest.mark.parametrize("fields", [{"lost_regions": ["ohio"]}, {"detail": "kill region ohio"}], ids=["today", "0.9.0"])
+def test_the_surviving_regions_are_ranked_apart_from_the_lost_one(tmp_path, fields):
+    def run_of(label, **waits_s):
+        impacts = [
+            msgspec.structs.replace(impact_of([(1.0, 1.01), (3.0, 3 + wait_s)], callers=[1]), region=region)
+            for region, wait_s in waits_s.items()
+        ]
+        faults = [FaultEvent(at_s=3.0, kind="kill", **fields)]
+        return run_result("x", label, regions=dict.fromkeys(waits_s, 9.0), faults=faults, impacts=impacts)
+
+    runs = repeated([run_of("a", ohio=3.2, japan=0.7), run_of("b", ohio=1.0, japan=1.5)])
+    page, export, brief, tables, comparison = shown_everywhere(write_results(tmp_path, runs))
+    for text in (page, brief, tables):
+        assert re.search(r"surviving regions, a is disrupted least.*700 ms.*; in ohio \(lost\), b is disrupted", text)
+    assert "surviving regions, the first is disrupted less; in ohio (lost), the second is" in comparison
+    assert export.count("'region_lost': True") == export.count("'region_lost': False") == 4
+
+
+@pytest.mark.parametrize(
+    ("text", "replicas", "lost"),
+    [("kill 1", [1], []), ("kill 3", [3], ["b"]), ("partition 1,2", [1, 2], ["b"]), ("hung-disk 3", [3], [])],
+)
+def test_a_region_is_lost_only_with_all_its_replicas(text, replicas, lost):
+    [fault] = parse_faults([f"1s {text}"], replicas=3)
+    assert fault.lost_regions(replicas, {1: "a", 2: "a", 3: "b"}) == lost
 
 
 def test_a_label_that_has_equals_signs_gets_no_further_ones():

@@ -1,4 +1,4 @@
-"""A winner is named only if the repetitions or the blocks of the runs show one, and a drifting run is marked."""
+"""A winner is named only if repetitions show one, and a drifting run is marked."""
 
 import asyncio
 import json
@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from bench.cli import bench
 from bench.load.measurements import LatencyCollector, Window, merge
 from bench.report.headlines import headline
+from bench.report.significance import MEAN_LATENCY, contrast
 from bench.report.views import ExperimentView, PointView
-from bench.results import FaultEvent, Link, Network, Resources, RunVerdict, read_results
+from bench.results import FaultEvent, RunVerdict, read_results
 from bench.results.blocks import latency_blocks, throughput_blocks
 from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
@@ -70,50 +71,20 @@ def test_a_run_has_no_blocks_if_an_earlier_generator_took_part():
     assert latency_blocks(run_of([("", measured), ("", replace(measured, blocks={}))])) == []
 
 
-@pytest.mark.parametrize(
-    ("slower", "start"),
-    [
-        ([12, 14] * 50, "a leads with"),
-        ([10] * 500 + [40] * 100 + [10] * 400, "a and b are too close to call without repetitions"),
-        ([13] * 12, "a and b are too close to call without repetitions"),
-        ([10.8] * 100, "a and b are too close to call without repetitions"),
-    ],
-    ids=["throughout", "in one burst", "few samples", "within the machine's variation"],
-)
-def test_one_run_shows_a_lead_only_across_its_blocks(slower, start):
-    assert said(open_loop([10] * 100), open_loop(slower)).startswith(start)
-
-
-@pytest.mark.parametrize(
-    ("round_trip_ms", "slower", "leads"),
-    [(0, [60, 70], False), (50, [11, 119], False), (50, [25, 105], False), (50, [60, 70], True)],
-    ids=["no network", "only some are slower", "mostly noise", "all wait a round trip more"],
-)
-def test_on_a_busy_machine_one_run_leads_only_by_the_network(round_trip_ms, slower, leads):
-    network = Network(shaper="relay", links=[Link(one="a", other="b", declared_ms=round_trip_ms)])
-    runs = open_loop([10] * 100, network=network), open_loop(slower * 50, network=network)
-    assert said(*runs).startswith("a leads")
-    runs[1].resources = [Resources(name="machine", cpu_user_s=10.0)]
-    assert said(*runs).startswith("a leads" if leads else "a and b are too close to call from one run on a busy")
-
-
-@pytest.mark.parametrize(("simulated", "leads"), [(True, 2), (False, 0)])
-def test_real_throughput_and_its_inverse_need_repetitions(simulated, leads):
-    points = [
-        PointView(label=label, value=callers, runs=[run_of([("", measured)], deployment={"simulated": simulated})])
-        for label, measured in (("a", collect([50] * 200)), ("b", collect([100] * 100)))
-        for callers in (1, 2)
-    ]
-    assert headline(replace(view_of(), axis="load.in_flight", points=points)).count("a leads") == leads
+@pytest.mark.parametrize("simulated", [True, False])
+@pytest.mark.parametrize("other_ms", [10, 30])
+def test_steady_blocks_show_neither_a_lead_nor_an_equality(simulated, other_ms):
+    runs = [open_loop([ms] * 100, deployment={"simulated": simulated}) for ms in (10, other_ms)]
+    assert said(*runs).startswith("the lead is undecided without repetitions")
 
 
 def test_a_mix_does_not_lead_by_lacking_its_slow_call():
     whole = open_loop([10, 500] * 50, (0, 1), call_shares=CALLS)
     view = view_of(open_loop([10] * 100, call_shares=CALLS), whole)
-    assert "too close to call without longer runs" in headline(view)
+    assert "undecided without longer runs" in headline(view)
     assert view.ratio_to_baseline(view.points[1], "mean latency") is None
     other_shares = open_loop([10, 10, 10, 500] * 50, (0, 0, 0, 1), call_shares=CALLS)
-    assert said(other_shares, whole).endswith("too close to call, with a mean latency of 59 ms and 59 ms.")
+    assert said(other_shares, whole).endswith("repetitions, with a mean latency of 59 ms for a and 59 ms for b.")
 
 
 @pytest.mark.parametrize(("step_ms", "drift"), [(-0.2, "falling"), (0.2, "rising"), (0.02, "")])
@@ -127,14 +98,9 @@ def test_a_large_trend_is_marked_unless_a_fault_explains_it(step_ms, drift):
 
 
 @pytest.mark.heavy
-def test_correlated_noise_is_seldom_a_winner_or_a_drift_and_hides_no_large_difference():
-    def noisy(scale):
-        return open_loop([ms for _ in range(30) for ms in [scale * (10 + random.expovariate(0.25))] * 10])
-
+def test_correlated_noise_is_seldom_a_drift():
     random = Random(1)
-    runs = [noisy(1.0) for _ in range(100)]
-    assert sum("leads" in said(run, noisy(1.0)) for run in runs) <= 10
-    assert sum("a leads" in said(run, noisy(1.3)) for run in runs) >= 90
+    runs = [open_loop([ms for _ in range(30) for ms in [10 + random.expovariate(0.25)] * 10]) for _ in range(100)]
     assert sum("No steady state" in said(run) for run in runs) <= 10
 
 
@@ -142,13 +108,13 @@ def test_correlated_noise_is_seldom_a_winner_or_a_drift_and_hides_no_large_diffe
     ("latencies_ms", "outcome"),
     [
         ([5] * 100, "the second leads in mean latency"),
-        ([5] * 10, "too close to call without repetitions"),
+        ([10.1] * 100, "equal within 5%"),
         (range(200, 100, -1), "the first leads in mean latency; the second had no steady state"),
     ],
 )
 def test_compare_follows_the_rules_of_a_headline(tmp_path, latencies_ms, outcome):
     sides = [
-        str(write_results(tmp_path / name, [open_loop(each)]))
+        str(write_results(tmp_path / name, [open_loop(each, repetition=index) for index in range(2)]))
         for name, each in (("1", [10] * 100), ("2", latencies_ms))
     ]
     assert f"a: {outcome}." in CliRunner().invoke(bench, ["compare", *sides]).output
@@ -192,13 +158,16 @@ def test_a_protocol_seldom_beats_itself_and_nearly_always_its_slower_twin(tmp_pa
         return simulate(tmp_path / str(scale), "multipaxos", repetitions, workload="writes", cluster=cluster, load=load)
 
     # Each repetition has its own seeds for the operations and for the network. No comparison has one on both sides.
-    usual, slower = runs_on(1.0, 200), runs_on(1.3, 100)
-    own, twins = usual[100:], usual[:100]
-    assert len({run.summary.mean_ms for run in usual}) == 200
+    usual, slower = runs_on(1.0, 300), runs_on(1.3, 150)
+    own, twins = usual[150:], usual[:150]
+    assert len({run.summary.mean_ms for run in usual}) == 300
     slowdown = fmean(run.summary.mean_ms for run in slower) / fmean(run.summary.mean_ms for run in usual)
     assert slowdown == pytest.approx(1.3, abs=0.04)
-    false_leads = sum("leads" in said(*pair) for pair in zip(own, twins, strict=True))
-    true_leads = sum("a leads" in said(*pair) for pair in zip(own, slower, strict=True))
-    print(f"of 100 comparisons: {false_leads} false leads, {true_leads} true leads")  # noqa: T201 - shown by -s
-    assert false_leads <= 10
-    assert true_leads >= 90
+
+    def outcomes(*sides):
+        for start in range(0, 150, 3):
+            runs = ([replace(side[start + index], repetition=index) for index in range(3)] for side in sides)
+            yield contrast(*(PointView(label="", value="", runs=each) for each in runs), MEAN_LATENCY).outcome
+
+    assert sum(outcome in {"better", "worse"} for outcome in outcomes(own, twins)) <= 5
+    assert sum(outcome == "better" for outcome in outcomes(own, slower)) >= 45
