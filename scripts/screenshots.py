@@ -22,7 +22,7 @@ SYNOD = (sys.executable, "-m", "synod.cli")
 PLOTS_ARE_DRAWN = "return [...document.querySelectorAll('.plots .plot')].every((plot) => plot.data)"
 BENCHMARK = (  # the first command of the researcher's tutorial
     "bench run --target simulated --protocol multipaxos,epaxos,mencius "
-    "--topology wan5 --replicas 5 --rate 20 --seconds 8 --warm-up 3"
+    "--topology wan5 --replicas 5 --rate 20 --seconds 8 --warm-up 3 --repetitions 3"
 )
 
 

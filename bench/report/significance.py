@@ -95,9 +95,9 @@ def contrast(
     """
     if metric == MEAN_LATENCY and (one.lacks_calls or other.lacks_calls):
         return Contrast("undecided", Doubt.MISSING_CALLS)
-    if min(len(one.usable), len(other.usable)) < 2:
-        return Contrast("undecided", Doubt.SINGLE_RUN)
     own, others = _sample(one, metric), _sample(other, metric)
+    if min(len(own), len(others)) < 2:
+        return Contrast("undecided", Doubt.SINGLE_RUN)
     if not paired:
         others = {-1 - repetition: value for repetition, value in others.items()}
     rest = [_sample(point, metric) for point in among if point is not one and point is not other]

@@ -99,7 +99,7 @@ BEYOND_SATURATION = [
             {"a": [100, 200, 150], "b": [220, 120, 200], "c": [10, 10, 10]},
             (
                 "the lead is undecided within the noise of the repetitions, with 180 operations/s for b and "
-                "150 (0.18–3.90×) for a; worse: 10 (0.06×) for c."
+                "150 (0.18–3.87×) for a; worse: 10 (0.06×) for c."
             ),
         ),
         (

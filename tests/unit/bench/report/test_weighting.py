@@ -119,7 +119,7 @@ def test_the_figures_of_the_demo_fit_a_screen():
         if plan.experiment.name not in {"metadata", "region-loss"}:  # those of `make demo`
             continue
         run = closed_loop(dict.fromkeys(plan.regions, 100.0), label=plan.label, point=plan.point)
-        run.experiment = plan.experiment.name
+        run.experiment, run.repetition = plan.experiment.name, plan.repetition
         run.faults = [results.FaultEvent(at_s=1, kind="kill", pause_s=(1, 2)) for _ in plan.experiment.faults]
         if plan.workload.calls:
             run.call_shares = plan.workload.shares
