@@ -147,13 +147,14 @@ constraints: $(VENV)/.stamp-constraints ## move the tested versions of all depen
 	@$(BIN)/python scripts/constraints.py
 
 .PHONY: check
-check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, standard terms, complexity
+check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code and tables, standard terms, complexity
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy -p synod -p replica -p bench -p deploy
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
 	$(BIN)/python scripts/docs_reference.py --check
+	$(BIN)/python -m bench.figures check
 	$(BIN)/python scripts/check_tests.py
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py

@@ -49,7 +49,14 @@ REPLACEMENTS = {
 }
 DISCOURAGED = re.compile(r"\b(?:" + "|".join(f"({pattern})" for pattern in REPLACEMENTS) + r")\b")
 PHRASES = re.compile("|".join(pattern for pattern in REPLACEMENTS if " " in pattern))
-SKIPPED = ("scripts/vocabulary.*", "*/_compat.py", "replica/wire/*/*", "tests/formats/*.json", "tests/golden/*.json")
+SKIPPED = (
+    "scripts/vocabulary.*",
+    "*/_compat.py",
+    "replica/wire/*/*",
+    "tests/formats/*.json",
+    "tests/golden/*.json",
+    "docs/reference/figures/*.json",
+)
 
 
 def fixed_names() -> list[tuple[str, list[str]]]:

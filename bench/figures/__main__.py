@@ -12,7 +12,8 @@ from typing import Final
 import click
 
 from bench.figures import pages
-from bench.figures.conditions import FiguresError
+from bench.figures.conditions import FiguresError, has_netem
+from bench.figures.data_files import DATA
 from bench.figures.plan import PLAN
 from bench.figures.runner import Runner
 from bench.figures.saved import read_saved
@@ -53,17 +54,20 @@ def list_command() -> None:
 @_into
 @_trial
 def run(names: tuple[str, ...], mlflow: str, resume: bool, into: Path, trial: bool) -> None:
-    """Take all measurements, or the named ones, and rewrite their tables."""
+    """Take the measurements that the pages show, or the named ones, and rewrite or print their tables."""
     directory = _directory(into, trial=trial)
     done = {name for name, saved in read_saved(directory).items() if resume and not saved.record.error}
-    wanted = {*(names or (measurement.name for measurement in PLAN))} - done
+    wanted = {*(names or pages.shown_measurements(ROOT))} - done
+    if "netem" in wanted and not names and not has_netem():
+        click.echo("netem and relay: SKIPPED, because this kernel has no netem; their table keeps its data")
+        wanted -= {*pages.sources_of("shapers")}
     os.environ["PATH"] = f"{ROOT / '.peers/bin'}{os.pathsep}{os.environ['PATH']}"
     for number in (signal.SIGINT, signal.SIGTERM):  # a background job would pass an ignored SIGINT on to its children
         signal.signal(number, signal.default_int_handler)
     runner = Runner(
         root=ROOT,
         directory=directory,
-        generated=(*pages.PAGES, *pages.PICTURES),
+        generated=(*pages.PAGES, *pages.PICTURES, DATA),
         mlflow=mlflow and str(Path(mlflow).absolute()),
         trial=trial,
     )
@@ -77,8 +81,15 @@ def run(names: tuple[str, ...], mlflow: str, resume: bool, into: Path, trial: bo
 @_into
 @_trial
 def render(names: tuple[str, ...], mixed: bool, into: Path, trial: bool) -> None:
-    """Rewrite the marked regions and the pictures from saved results: all, or those of the named measurements."""
+    """Publish saved results, all or those named, as data files. Then rewrite the pages from the data files."""
     _render(_directory(into, trial=trial), names, trial=trial, mixed=mixed)
+
+
+@figures.command()
+def check() -> None:
+    """Fail if a table differs from what its data files give."""
+    if problems := pages.check(ROOT):
+        raise FiguresError(f"{'; '.join(problems)}. `python -m bench.figures render` rewrites the pages")
 
 
 @figures.command()
@@ -99,7 +110,11 @@ def _render(
     directory: Path, names: Sequence[str], *, trial: bool, mixed: bool = False, failed: Sequence[str] = ()
 ) -> None:
     target = directory / "preview" if trial else ROOT
-    problems = pages.render(read_saved(directory), ROOT, target, mixed=mixed or trial, only=names)
+    saved = read_saved(directory)
+    tables, problems = pages.unpublished_tables(saved, ROOT, names)
+    for text in tables:
+        click.echo(f"{text}\n")
+    problems += pages.render(saved, ROOT, target, mixed=mixed or trial, only=names)
     click.echo(f"wrote the pages under {target}")
     if problems or failed:
         raise FiguresError("; ".join([*(f"{name} failed" for name in failed), *problems]))

@@ -11,11 +11,16 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+import click
 import psutil
 
 from bench.load.etcd_client import unavailable_reason
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql_programs
 from bench.results import this_machine
+from bench.runs.image import prepare_image
+from bench.suites.config import load_suite
+from bench.targets.clusters import shaping_of
+from deploy.drivers import DriverError
 
 BUSY_CORES: Final = 0.25
 QUIET_TIMEOUT_S: Final = 20
@@ -67,6 +72,16 @@ def require_quiet() -> None:
         if cores <= BUSY_CORES:
             return
     raise FiguresError(f"the machine is busy: other programs use {cores:.1f} cores (limit: {BUSY_CORES}); stop them")
+
+
+def has_netem() -> bool:
+    """Return True if ``make bench`` would use netem. The probe runs in the benchmarks' image, which this builds."""
+    suite = load_suite("variants")
+    try:
+        prepare_image(suite, click.echo)
+    except DriverError as error:
+        raise FiguresError(str(error)) from None
+    return shaping_of(suite.experiments[0].cluster) == "netem"
 
 
 def describe_platform() -> str:

@@ -32,12 +32,18 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str | float | None]]) -
     )
 
 
-def control_text(control: Estimate | None) -> str:
-    """Format the ratio of a system to itself. It passes if its whole interval is within the tolerance of 1."""
+def is_precise(control: Estimate | None) -> bool:
+    """Return True if the whole interval of a system's ratio to itself is within the tolerance of 1."""
     if control is None or control.low is None or control.high is None:
+        return False
+    return control.low >= 1 - CONTROL_TOLERANCE and control.high <= 1 + CONTROL_TOLERANCE
+
+
+def control_text(control: Estimate | None) -> str:
+    """Format the ratio of a system to itself."""
+    if control is None or control.low is None:
         return "**failed**: too few runs"
-    passed = control.low >= 1 - CONTROL_TOLERANCE and control.high <= 1 + CONTROL_TOLERANCE
-    return f"{'passed' if passed else '**failed**'}: {ratio_text(control)}"
+    return f"{'passed' if is_precise(control) else '**failed**'}: {ratio_text(control)}"
 
 
 def verdict(*points: PointView) -> str:
@@ -46,4 +52,9 @@ def verdict(*points: PointView) -> str:
     verdicts = [run.verdict for run in together.runs]
     states_only = all(each.digests == "agree" and not (each.operations or each.metadata) for each in verdicts)
     text = "replicas agree" if states_only and together.mark != "violation" else verdict_text(together)
-    return "; ".join([text, *together.flags()])
+    return "; ".join([text, *caveats(*points)])
+
+
+def caveats(*points: PointView) -> list[str]:
+    """Return the harness's caveats on any of the points."""
+    return list(dict.fromkeys(flag for point in points for flag in point.flags()))

@@ -181,3 +181,32 @@ def watches(saved: Saved) -> str:
         rows.append((name, *ratios, "; ".join(controls), load.get("told", load.get("renewals"))))
     header = ("relative to no background load", "throughput", "median latency", "control", "events or renewals/s")
     return table(header, rows)
+
+
+def median_and_range(values: Sequence[float]) -> str:
+    """Format the median of a few repetitions, with the lowest and the highest."""
+    return f"{numbers(median(values))} ({numbers(min(values))}–{numbers(max(values))})"
+
+
+def pauses(saved: Saved) -> str:
+    """Tabulate the pauses of member changes and failovers, as a client of etcd's API sees them."""
+    systems = ("multipaxos", "raft", "etcd")
+    rows = [
+        (event, *(median_and_range(by_client[f"{system}, etcd API"]) for system in systems))
+        for event, by_client in saved.output.items()
+    ]
+    return table(("pause, ms: median (range)", *systems), rows)
+
+
+def fanout(saved: Saved) -> str:
+    """Tabulate the CPU time that many watches, leases and lock waiters cost."""
+    sides = [saved.output[side] for side in ("synod", "etcd")]
+    rows = [(step, *(median_and_range([run[step] for run in runs]) for runs in sides)) for step in sides[0][0]]
+    return table(("CPU seconds of all servers: median (range)", "Synod", "etcd"), rows)
+
+
+def idle(saved: Saved) -> str:
+    """Tabulate the cost of idle clusters."""
+    memory = saved.output["memory_mb"]
+    rows = [(side, 100 * cores, memory[side]["rss"]) for side, cores in saved.output["cores"].items()]
+    return table(("three members", "CPU time, % of one core", "resident memory, MB"), rows)

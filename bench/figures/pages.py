@@ -1,4 +1,4 @@
-"""Fills the marked regions of the manual and the README, and draws their pictures, from saved results."""
+"""Publishes saved results as data files, and fills the marked regions of the manual and the README from those."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
-from bench.figures import micro_tables, plots, suite_tables
+from bench.figures import data_files, etcd_tables, micro_tables, plots, suite_tables, summaries
 from bench.figures.conditions import FiguresError
-from bench.figures.markdown import fill_regions, numbers, table
+from bench.figures.markdown import REGION, fill_regions
 from bench.figures.plan import PLAN
 from bench.figures.saved import Saved
 
@@ -20,9 +20,10 @@ PICTURES: Final = {
 NOT_MEASURED: Final = "Not measured."
 
 TABLES: Final[dict[str, Callable[..., str]]] = {
-    "etcd": suite_tables.like_for_like,
-    "transactions": suite_tables.like_for_like,
-    "own-client": suite_tables.own_client,
+    "etcd": etcd_tables.like_for_like,
+    "transactions": etcd_tables.like_for_like,
+    "batched": etcd_tables.batched,
+    "own-client": etcd_tables.own_client,
     "leaderless": suite_tables.leaderless,
     "organisation": micro_tables.organisation,
     "mlflow": micro_tables.mlflow,
@@ -30,6 +31,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "traces": micro_tables.traces,
     "sql": micro_tables.sql,
     "variants": suite_tables.variants,
+    "shapers": suite_tables.shapers,
     "containers": suite_tables.containers,
     "regions": suite_tables.regions,
     "advice": suite_tables.advice,
@@ -41,13 +43,24 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "point-rate": micro_tables.point_rate,
     "point-size": micro_tables.point_size,
     "long-curves": micro_tables.long_curves,
+    "pauses": micro_tables.pauses,
     "faults": suite_tables.faults,
     "switch": micro_tables.switch,
     "tls": micro_tables.tls,
     "authorization": micro_tables.authorization,
     "watches": micro_tables.watches,
+    "fanout": micro_tables.fanout,
+    "idle": micro_tables.idle,
 }
-"""The regions that hold a table, followed by its commands."""
+"""The tables, which are followed by their commands. One is published if a page has a region of its name."""
+
+SUMMARIES: Final[dict[str, Callable[..., str]]] = {
+    "answers": summaries.answers,
+    "summary": summaries.beside_etcd,
+    "overview": summaries.overview,
+    "headline": summaries.headline,
+    "failover": lambda _: "![Throughput while the leader is killed and restarted](../images/failover.png)",
+}
 
 SOURCES: Final = {
     "regions": ("calibration", "regions"),
@@ -55,66 +68,117 @@ SOURCES: Final = {
     "answers": ("variants",),
     "headline": ("organisation",),
     "failover": ("faults",),
-    "summary": ("etcd", "own-client", "keys"),
+    "shapers": ("netem", "relay"),
+    "summary": ("etcd", "transactions", "batched"),
+    "overview": ("pauses", "idle", "organisation", "mlflow"),
 }
 """The measurements that a region shows, unless it is only the one of the same name."""
 
 _Content = TypeVar("_Content")
 
 
+def sources_of(region: str) -> tuple[str, ...]:
+    """Return the measurements that a region shows."""
+    return SOURCES.get(region, (region,))
+
+
+def shown_regions(root: Path) -> list[str]:
+    """Return the tables and summaries that the pages of a checkout have."""
+    found = {match[2] for page in PAGES for match in REGION.finditer((root / page).read_text(encoding="utf-8"))}
+    return [name for name in TABLES | SUMMARIES if name in found]
+
+
+def shown_measurements(root: Path) -> set[str]:
+    """Return the measurements that the pages of a checkout show."""
+    return {source for region in shown_regions(root) for source in sources_of(region)}
+
+
 def render(
     saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool = False, only: Collection[str] = ()
 ) -> list[str]:
-    """Write the pages of the checkout ``root`` under ``target``, and return what could not be rendered.
+    """Write the data files and pages of the checkout ``root`` under ``target``. Return what could not be rendered.
 
-    A region without a usable measurement says so: it never keeps the figures of an earlier run. With ``only``,
-    just the regions that show those measurements are rewritten, and each says when and where it was measured.
+    The ``saved`` results, or ``only`` those named, replace their data files. If one has failed, its regions say so:
+    they never keep the figures of an earlier run.
     """
-    if not saved:
-        raise FiguresError("there are no saved results; run `make figures`, or name their directory with --into")
-    if target == root and any(result.record.trial for result in saved.values()):
+    shown = shown_measurements(root)
+    fresh = {name: result for name, result in saved.items() if name in shown and (name in only or not only)}
+    if target == root and any(result.record.trial for result in fresh.values()):
         raise FiguresError("these are results of a trial, which stay out of the manual; pass --trial")
-    if len(saved) == len(PLAN) and len({(each.record.commit, each.record.platform) for each in saved.values()}) == 1:
-        only = ()  # one statement of origin covers the whole page
-    regions = {} if only else {"provenance": _provenance(saved, mixed=mixed)}
-    problems: list[str] = []
-
-    def attempt(name: str, build: Callable[..., _Content]) -> _Content | None:
-        sources = SOURCES.get(name, (name,))
-        if missing := [source for source in sources if source not in saved or not saved[source].usable]:
-            problems.extend(f"{source} has no result" for source in missing)
-            return None
-        try:
-            return build(*(saved[source] for source in sources))
-        except (LookupError, ValueError, ArithmeticError, OSError) as error:
-            problems.append(f"{name} has an incomplete result: {error!r}")
-            return None
-
-    others: dict[str, Callable[..., str]] = {
-        "headline": _headline,
-        "failover": _failover,
-        "summary": _summary,
-        "answers": suite_tables.variants_summary,
-    }
-    for name, build in (TABLES | others).items():
-        sources = SOURCES.get(name, (name,))
-        if only and not any(source in only for source in sources):
-            continue
-        if only and (missing := [source for source in sources if source not in saved]):
-            problems.append(f"the region {name} keeps its earlier figures: it also needs {', '.join(missing)}")
-            continue
-        text = attempt(name, build)
-        if text and name in TABLES:
-            commands = "\n".join(saved[source].record.command for source in sources)
-            text += f"\n\n```sh\n{commands}\n```"
-            if only:
-                text += "\n\n" + _provenance({source: saved[source] for source in sources}, mixed=True)
-        regions[name] = text or NOT_MEASURED
+    if not (mixed or only) and len(origins := _origins(fresh)) > 1:
+        listed = "; ".join(f"{', '.join(names)} at {origin}" for origin, names in origins.items())
+        raise FiguresError(
+            f"the results were not measured together: {listed}. No page was changed. "
+            "Measure them again, or render with --mixed, which says so on the page"
+        )
+    data = data_files.read_data(root)
+    for measurement in PLAN:
+        if measurement.name in fresh:
+            content = data_files.encode(fresh[measurement.name], measurement.details)
+            _write(target / data_files.DATA / f"{measurement.name}.json", content)
+            data[measurement.name] = data_files.decode(content)
+    if not data:
+        raise FiguresError("there are no saved results; run `make figures`, or name their directory with --into")
+    regions, problems = _build_regions(data, root)
+    problems += [f"{name} has no result" for name in only if name not in saved]
     for path, (draw, source) in PICTURES.items():
-        if (not only or source in only) and (picture := attempt(source, draw)):
+        if source in fresh and (picture := _attempt(source, draw, data, problems)):
             _write(target / path, picture)
     write_regions(regions, root, target)
     return list(dict.fromkeys(problems))
+
+
+def check(root: Path) -> list[str]:
+    """Return how the pages of a checkout disagree with its data files."""
+    data = data_files.read_data(root)
+    regions, problems = _build_regions(data, root)
+    problems += [f"no page shows {data_files.DATA}/{name}.json" for name in data.keys() - shown_measurements(root)]
+    for page in PAGES:
+        for match in REGION.finditer((root / page).read_text(encoding="utf-8")):
+            if fill_regions(match[0], regions) != match[0]:
+                problems.append(f"the region {match[2]} of {page} differs from its data")
+    return list(dict.fromkeys(problems))
+
+
+def unpublished_tables(saved: Mapping[str, Saved], root: Path, names: Collection[str]) -> tuple[list[str], list[str]]:
+    """Return those tables of the named measurements that no page has, and what could not be rendered."""
+    shown, problems = shown_regions(root), list[str]()
+    wanted = [name for name in TABLES if name not in shown and {*sources_of(name)} & {*names}]
+    return [text for name in wanted if (text := _attempt(name, TABLES[name], saved, problems))], problems
+
+
+def _build_regions(data: Mapping[str, Saved], root: Path) -> tuple[dict[str, str], list[str]]:
+    """Return the text of each region that has data files, and what could not be rendered."""
+    is_complete = bool(data) and shown_measurements(root) <= data.keys()
+    regions, problems = {"provenance": _provenance(data)} if is_complete else {}, list[str]()
+    for name in shown_regions(root):
+        if not {*sources_of(name)} <= data.keys():
+            continue
+        text = _attempt(name, (TABLES | SUMMARIES)[name], data, problems)
+        if text and name in TABLES:
+            own = {source: data[source] for source in sources_of(name)}
+            commands = "\n".join(result.record.command for result in own.values())
+            files = ", ".join(f"[{source}.json](figures/{source}.json)" for source in own)
+            text += f"\n\n```sh\n{commands}\n```\n\nData: {files}."
+            if not is_complete:
+                text += "\n" + _provenance(own)
+        regions[name] = text or NOT_MEASURED
+    return regions, problems
+
+
+def _attempt(
+    name: str, build: Callable[..., _Content], data: Mapping[str, Saved], problems: list[str]
+) -> _Content | None:
+    """Build a region or a picture, or add to ``problems`` why that is impossible."""
+    sources = sources_of(name)
+    if missing := [source for source in sources if source not in data or not data[source].usable]:
+        problems.extend(f"{source} has no result" for source in missing)
+        return None
+    try:
+        return build(*(data[source] for source in sources))
+    except (LookupError, ValueError, ArithmeticError) as error:
+        problems.append(f"{name} has an incomplete result: {error!r}")
+        return None
 
 
 def write_regions(regions: Mapping[str, str], root: Path, target: Path) -> None:
@@ -128,53 +192,22 @@ def _write(path: Path, content: bytes) -> None:
     path.write_bytes(content)
 
 
-def _provenance(saved: Mapping[str, Saved], *, mixed: bool) -> str:
+def _origins(saved: Mapping[str, Saved]) -> dict[str, list[str]]:
     origins: dict[str, list[str]] = {}
-    for name, result in saved.items():
-        origins.setdefault(f"commit `{result.record.commit}` with {result.record.platform}", []).append(name)
+    for name in sorted(saved):
+        origins.setdefault(saved[name].record.origin, []).append(name)
+    return origins
+
+
+def _provenance(saved: Mapping[str, Saved]) -> str:
+    origins = _origins(saved)
     main, *others = sorted(origins, key=lambda origin: -len(origins[origin]))
     exceptions = [f"{', '.join(origins[origin])} at {origin}" for origin in others]
-    if exceptions and not mixed:
-        raise FiguresError(
-            f"most results were measured at {main}, but {'; '.join(exceptions)}. No page was changed. "
-            "Measure them again, or render with --mixed, which says so on the page"
-        )
     records = [result.record for result in saved.values()]
     versions = sorted({" ".join(pair) for record in records for pair in record.versions.items()}, key=str.lower)
-    failures = [f"{name} ({result.record.error})" for name, result in saved.items() if result.record.error]
+    failures = [f"{name} ({result.record.error})" for name, result in sorted(saved.items()) if result.record.error]
     sentences = [f"Measured on {min(record.started for record in records)[:10]} at {main}."]
     for title, items in (("Other programs", versions), ("Exceptions", exceptions), ("Ended with errors", failures)):
         if items:
             sentences.append(f"{title}: {', '.join(items)}.")
     return "\n".join(sentences)
-
-
-def _headline(saved: Saved) -> str:
-    output = saved.output
-    own, other = (numbers(output["sides"][side]["sustained"]) for side in ("Synod", "MLflow"))
-    return (
-        "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
-        f"On one small machine, Synod sustained {own} live trainings while a search of their runs took under a second. "
-        "MLflow's server\n"
-        f"on PostgreSQL sustained {other} "
-        "([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
-    )
-
-
-def _failover(_: Saved) -> str:
-    return "![Throughput while the leader is killed and restarted](../images/failover.png)"
-
-
-def _summary(etcd: Saved, own_client: Saved, keys: Saved) -> str:
-    views = {view.name: view for saved in (etcd, own_client) for view in saved.experiments}
-    if any(run.verdict.bad for view in views.values() for run in view.runs):
-        raise ValueError("a run violated consistency, and the summary has no verdicts")
-    rows = []
-    for client, experiment in (("etcd's client", "put"), ("Synod's batching client", "own-client")):
-        for in_flight in (1, 512):
-            points = suite_tables.points_at(views[experiment], in_flight)
-            label = f"puts/s relative to etcd: {client}, {in_flight} in flight"
-            both = points["synod"], points["etcd"]
-            rows.append((label, suite_tables.throughput_ratio(*both), suite_tables.compare_with_etcd(points)))
-    rows.append(("backup of a million keys", f"{keys.output['backup']:.1f} s", "not compared"))
-    return table(("three replicas on one machine", "measured (95 % interval)", "compared with etcd"), rows)

@@ -1,8 +1,13 @@
-"""The measurements of the performance page, the most important first."""
+"""The measurements of ``make figures``, the most important first.
+
+The numbers of repetitions are fixed here, before a run, and every repetition is published.
+"""
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+Detail: TypeAlias = Literal["histograms", "series"]
 
 
 class Measurement(NamedTuple):
@@ -16,6 +21,8 @@ class Measurement(NamedTuple):
     """Options that override the command's sizes in a trial."""
     needs: tuple[str, ...] = ()
     """The other programs that it runs."""
+    details: tuple[Detail, ...] = ()
+    """The bulky parts of its runs that its tables read, and that its data file therefore keeps."""
 
 
 _MICRO: Final = "python -m bench.micro."
@@ -29,8 +36,8 @@ _SHORT: Final = "--repetitions 1 --scale 0.5"
 
 
 def _suite(suite: str, *experiments: str) -> str:
-    only = " ".join(f"--only {name}" for name in experiments)
-    return f"synod bench suite {suite} {only} --no-ceilings --no-report --into DIR"
+    only = "".join(f" --only {name}" for name in experiments)
+    return f"synod bench suite {suite}{only} --no-ceilings --no-report --into DIR"
 
 
 def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50") -> Measurement:
@@ -49,7 +56,7 @@ def _advice(workload: str, topology: str, *protocols: str, users: int = 3, secon
 
 
 PLAN: Final = (
-    Measurement("variants", 1200, "synod bench suite variants --into DIR", _SHORT, ("Docker",)),
+    Measurement("variants", 1200, "synod bench suite variants --into DIR", _SHORT, ("Docker",), ("histograms",)),
     Measurement(
         "organisation",
         480,
@@ -62,19 +69,30 @@ PLAN: Final = (
         "etcd", 920, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
     ),
     Measurement("transactions", 100, _suite("gateway", "batch") + " --seconds 2", _ONCE, ("etcd", "Go")),
-    Measurement(
-        "containers",
-        450,
-        "synod bench suite bench/figures/containers.toml --no-ceilings --no-report --into DIR",
-        "--scale 0.3",
-        ("etcd", "Docker"),
+    Measurement("batched", 360, _suite("bench/figures/batched.toml"), _ONCE, ("etcd", "Go")),
+    *(
+        Measurement(shaper, 700, _suite("bench/figures/shapers.toml", shaper), _SHORT, ("Docker",), ("histograms",))
+        for shaper in ("netem", "relay")
     ),
-    Measurement("own-client", 400, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",)),
+    Measurement(
+        "containers", 450, _suite("bench/figures/containers.toml"), "--scale 0.3", ("etcd", "Docker"), ("histograms",)
+    ),
+    Measurement("pauses", 330, f"{_MICRO}micro_pauses --repetitions 5 --json", "--repetitions 1", ("etcd",)),
+    Measurement(
+        "fanout",
+        300,
+        f"{_MICRO}micro_fanout --systems etcd synod --repetitions 3 --json",
+        "--repetitions 1 --clients 6 --watches 50 --puts 50 --leases 20 --waiters 4 --seconds 1",
+        ("etcd", "Go"),
+    ),
+    Measurement("idle", 50, "python scripts/idle_cost.py --seconds 30 --json", "--seconds 1", ("etcd",)),
+    Measurement("own-client", 400, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",), ("histograms",)),
     Measurement(
         "faults",
         130,
         _suite("availability", "kill-leader", "kill-follower", "pause-leader", "hung-disk", "slow-disk", "members"),
         "--scale 0.5",
+        details=("series",),
     ),
     Measurement(
         "keys", 110, f"{_MICRO}scale --keys 1000000 --only memory restart replace backup disk --json", "--keys 2000"
@@ -85,13 +103,19 @@ PLAN: Final = (
         f"synod model calibrate --passes 2 {_MODELLED} --out DIR/calibration.json",
         "--passes 1 --seconds 0.1",
     ),
-    Measurement("regions", 175, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
+    Measurement(
+        "regions",
+        175,
+        _suite("wan", "wan5") + " --repetitions 1 --seconds 8",
+        "--scale 0.3 --seconds 2",
+        details=("histograms",),
+    ),
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega", users=12, seconds=20),
     _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
     _mlflow("traces", 50, "traces --traces 2000 --repetitions 5", "--traces 100"),
-    Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
+    Measurement("tls", 130, f"{_MICRO}micro_tls --tokens --seconds 1 --repetitions 24 --json", _ONCE),
     Measurement("authorization", 35, f"{_MICRO}micro_auth --json", "--pairs 8"),
     Measurement(
         "watches",
@@ -108,8 +132,8 @@ PLAN: Final = (
     Measurement("leaderless", 80, _suite(_OWN_SUITE, "leaderless"), _SHORT),
     Measurement(
         "sql",
-        50,
-        f"{_METADATA} compare --processes 2 --tasks 16 --repetitions 4 --seconds 2 --json",
+        130,
+        f"{_METADATA} compare --processes 2 --tasks 16 --repetitions 12 --seconds 2 --json",
         _ONCE,
         ("PostgreSQL",),
     ),
@@ -121,7 +145,7 @@ PLAN: Final = (
     Measurement(
         "lineage", 90, f"{_METADATA} scale --artifacts 50000 --edges 500000 --json", "--artifacts 300 --edges 900"
     ),
-    Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2"),
-    Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30"),
+    Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2", details=("histograms",)),
+    Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     _mlflow("many-runs", 230, "mlflow --runs 50000 --repetitions 3"),
 )

@@ -8,14 +8,16 @@ NAME/results/       the results directory of a ``synod bench`` command
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from bench.model.calibration_files import CALIBRATION
 from bench.report.views import ExperimentView, experiments_of
-from bench.results import MANIFEST, read_manifest, read_results
+from bench.results import MANIFEST, ResultSet, read_results
 
 RECORD: Final = "record.json"
 RESULTS: Final = "results"
@@ -33,33 +35,43 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     trial: bool
     error: str = ""
 
+    @property
+    def origin(self) -> str:
+        """The code and the machine."""
+        return f"commit `{self.commit}` with {self.platform}"
 
+
+@dataclass(frozen=True)
 class Saved:
-    """Reads the directory of one measurement."""
+    """What one measurement has produced."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self.record = msgspec.json.decode((directory / RECORD).read_bytes(), type=Record)
-        self.results = directory / RESULTS
+    record: Record
+    output: Any
+    """The JSON that the command printed, or the calibration that it wrote; empty if there is neither."""
+    results: ResultSet | None = None
+    """The runs of a ``synod bench`` command."""
 
     @property
     def usable(self) -> bool:
         """True after success, and for a suite that ran to its end: its verdicts show the runs that failed."""
-        return not self.record.error or (
-            (self.results / MANIFEST).exists() and bool(read_manifest(self.results).finished)
-        )
-
-    @cached_property
-    def output(self) -> Any:
-        """The JSON that the command printed."""
-        return json.loads((self._directory / "stdout").read_bytes())
+        return not self.record.error or bool(self.results and self.results.manifest.finished)
 
     @cached_property
     def experiments(self) -> list[ExperimentView]:
-        """The experiments of a ``synod bench`` command."""
-        return experiments_of(read_results(self.results))
+        """The runs, grouped into experiments."""
+        return experiments_of(self.results) if self.results else []
 
 
 def read_saved(directory: Path) -> dict[str, Saved]:
     """Return the measurements that have ended, by name."""
-    return {path.parent.name: Saved(path.parent) for path in sorted(directory.glob(f"*/{RECORD}"))}
+    return {path.parent.name: _read(path.parent) for path in sorted(directory.glob(f"*/{RECORD}"))}
+
+
+def _read(directory: Path) -> Saved:
+    record, results = msgspec.json.decode((directory / RECORD).read_bytes(), type=Record), directory / RESULTS
+    written = results / CALIBRATION if CALIBRATION in record.command else directory / "stdout"
+    try:
+        output = json.loads(written.read_bytes())
+    except (FileNotFoundError, ValueError):  # a suite prints tables, and a command that failed may print nothing
+        output = {}
+    return Saved(record, output, read_results(results) if (results / MANIFEST).exists() else None)

@@ -6,17 +6,19 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Final
 
-from bench.figures.markdown import control_text, numbers, table, verdict
+import msgspec
+
+from bench.figures.markdown import numbers, table, verdict
 from bench.figures.saved import Saved
-from bench.model.calibration_files import CALIBRATION, load, reliability_warnings
+from bench.model.calibration import Calibration
+from bench.model.calibration_files import reliability_warnings
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import duration_text, mean_text, ratio_text, share_text
 from bench.report.impacts import impact_rows
 from bench.report.predictions import Model
-from bench.report.significance import LONGEST_WAIT, MEAN_LATENCY, THROUGHPUT, find_doubt, mean_of
+from bench.report.significance import MEAN_LATENCY, Metric
 from bench.report.standings import rank_points
 from bench.report.views import ExperimentView, PointView, paired_ratio
-from bench.results import Scalar
 
 _SHAPERS: Final = {
     "transport": "in the transports of replicas and clients, not by netem",
@@ -25,51 +27,9 @@ _SHAPERS: Final = {
 }
 
 
-def points_at(view: ExperimentView, value: Scalar) -> dict[str, PointView]:
-    """Return the points at one load, by the kind of target. A second cluster of one kind is the ``control``."""
-    return {
-        "control" if point.label.startswith("control") else point.deployment.target: point
-        for point in view.points
-        if point.value == value
-    }
-
-
 def throughput_ratio(point: PointView, baseline: PointView) -> str:
     """Format the ratio of two throughputs, paired by repetition."""
     return ratio_text(paired_ratio(point, baseline, lambda run: run.summary.throughput))
-
-
-def etcd_control(points: dict[str, PointView]) -> str:
-    """Format the control of one load: the throughput of a second etcd cluster relative to the first."""
-    if "control" not in points:
-        return "none"
-    return control_text(paired_ratio(points["control"], points["etcd"], lambda run: run.summary.throughput))
-
-
-def compare_with_etcd(points: dict[str, PointView]) -> str:
-    """Say whether Synod is faster or slower than etcd. A lead must hold against the second etcd cluster too."""
-    synod, rivals = points["synod"], [points[name] for name in ("etcd", "control") if name in points]
-    is_faster = {mean_of(synod, THROUGHPUT) > mean_of(rival, THROUGHPUT) for rival in rivals}
-    if len(is_faster) > 1 or any(find_doubt(synod, rival, THROUGHPUT) for rival in rivals):
-        return "within the noise"
-    return "faster" if is_faster.pop() else "slower"
-
-
-def variants_summary(saved: Saved) -> str:
-    """Tabulate the answers of ``make bench``. A figure is bold if it leads, or cannot be told from the best."""
-    views = {view.name: view for view in saved.experiments}
-    columns = []
-    for name, metric in (("training", MEAN_LATENCY), ("serving", MEAN_LATENCY), ("region-loss", LONGEST_WAIT)):
-        leaders = {entry.point.label for entry in rank_points(views[name].points, metric).leaders}
-        cells = {point.label: duration_text(mean_of(point, metric)) for point in views[name].points}
-        columns.append({label: f"**{cell}**" if label in leaders else cell for label, cell in cells.items()})
-    rows = []
-    for label in views["training"].labels:
-        marks = {point.mark for view in views.values() for point in view.of(label)} - {"checked"}
-        rows.append((f"`{label}`", *(column[label] for column in columns), ", ".join(sorted(marks)) or "consistent"))
-    return table(
-        ("protocol", "a training's call", "a model server's call", "wait when a region is lost", "verdict"), rows
-    )
 
 
 def variants(saved: Saved) -> str:
@@ -81,37 +41,6 @@ def variants(saved: Saved) -> str:
             cells = [waits.get(name) or mean_text(point.latency(region=name).mean) for name in names]
             rows.append((f"{view.name}: {'longest wait' if waits else 'mean'}", point.label, *cells, verdict(point)))
     return f"{table(('ms', 'protocol', *map(str.title, names), 'verdict'), rows)}\n\n{_shaping(saved.experiments[0])}"
-
-
-def like_for_like(saved: Saved) -> str:
-    """Tabulate etcd's client on both systems, and the control."""
-    rows = []
-    for view in saved.experiments:
-        for callers in view.values:
-            points = points_at(view, callers)
-            both = points["synod"], points["etcd"]
-            rates = ", ".join(mean_text(point.throughput) for point in both)
-            cpu = numbers(*(point.cpu_us(generator=False) for point in both))
-            memory = numbers(*(point.memory_mb for point in both))
-            ratios = throughput_ratio(*both), etcd_control(points)
-            rows.append((view.title, callers, rates, *ratios, cpu, memory, verdict(*points.values())))
-    header = ("request", "callers", "Synod, etcd: requests/s", "ratio", "control", "server CPU µs", "MB", "verdict")
-    return table(header, rows)
-
-
-def own_client(saved: Saved) -> str:
-    """Tabulate Synod's client beside etcd and the bare pipeline."""
-    [view], rows = saved.experiments, []
-    for in_flight in view.values:
-        points = points_at(view, in_flight)
-        synod = points["synod"]
-        latency = synod.latency()
-        costs = numbers(latency.p50, latency.p99), numbers(synod.cpu_us(generator=False), synod.cpu_us(generator=True))
-        ratios = [throughput_ratio(synod, points[name]) for name in ("etcd", "bare")]
-        checks = etcd_control(points), verdict(synod, points["etcd"])
-        rows.append((in_flight, mean_text(synod.throughput), *costs, *ratios, *checks))
-    header = ("in flight", "puts/s", "p50, p99 ms", "CPU µs: replicas, client", "ratio to etcd", "to the bare pipeline")
-    return table((*header, "control", "verdict"), rows)
 
 
 def leaderless(saved: Saved) -> str:
@@ -127,6 +56,36 @@ def _shaping(view: ExperimentView) -> str:
     algorithms = sorted({run.network.congestion_control for run in view.runs if run.network} - {""})
     tcp = f", and TCP's congestion control was {' and '.join(algorithms).upper()}" if algorithms else ""
     return f"Links were shaped {' and '.join(_SHAPERS.get(name, name) for name in shapers)}{tcp}."
+
+
+def ranked_cells(view: ExperimentView, metric: Metric) -> dict[str, str]:
+    """Format each target's duration, with the interval of its ratio to the lowest.
+
+    It is bold only if it is shown to be the best, or as good as the best.
+    """
+    standings = rank_points(view.points, metric)
+    cells = {label: f"not ranked: {reason}" for label, reason in standings.unranked.items()}
+    for entry in standings.entries:
+        text, ratio = duration_text(entry.value), entry.ratio
+        if entry.standing in {"best", "equal"}:
+            text = f"**{text}**"
+        elif ratio and ratio.low and ratio.high:
+            text += f" ({ratio.low:.2f}–{ratio.high:.2f}×)"
+        cells[entry.point.label] = text
+    return cells
+
+
+def shapers(*measurements: Saved) -> str:
+    """Tabulate the same comparison of protocols under each shaper."""
+    views = [view for saved in measurements for view in saved.experiments]
+    names, rows = views[0].region_names, []
+    for view in views:
+        overall = ranked_cells(view, MEAN_LATENCY)
+        for point in view.points:
+            methods = ", ".join(sorted({run.network.method for run in point.runs if run.network}))
+            means = [mean_text(point.latency(region=name).mean) for name in names]
+            rows.append((methods, point.label, overall[point.label], *means, verdict(point)))
+    return table(("links", "protocol", "mean", *(f"{name.title()}, ms" for name in names), "verdict"), rows)
 
 
 def containers(saved: Saved) -> str:
@@ -148,7 +107,7 @@ def _model_error(errors: Sequence[float]) -> str:
 
 def regions(calibration: Saved, saved: Saved) -> str:
     """Tabulate measured and predicted latencies by region."""
-    [view], constants = saved.experiments, load(calibration.results / CALIBRATION)
+    [view], constants = saved.experiments, msgspec.convert(calibration.output, Calibration)
     compared = {(row.label, row.region): row for row in Model(constants).compared(view) if row.region}
     names, rows = view.runs[0].regions, []
     for point in view.points:

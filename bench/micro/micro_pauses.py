@@ -163,6 +163,7 @@ def main() -> None:
     parser.add_argument("--systems", nargs="+", choices=(*SYSTEMS, "compose"), default=SYSTEMS)
     parser.add_argument("--other", type=Path, metavar="TREE")
     parser.add_argument("--repetitions", type=int, default=5)
+    parser.add_argument("--json", action="store_true", help="print every pause, in ms")
     options = parser.parse_args()
     if options.repetitions < 1:
         parser.error("--repetitions must be positive")
@@ -179,6 +180,13 @@ def main() -> None:
             for event, clients in pauses.items():
                 for client, seconds in clients.items():
                     rows[event].setdefault(f"{label}, {client}", []).append(1000 * seconds)
+    if options.json:
+        sys.stdout.write(json.dumps(rows) + "\n")
+    else:
+        _print_table(rows)
+
+
+def _print_table(rows: Mapping[str, Mapping[str, Sequence[float]]]) -> None:
     sys.stdout.write(f"{'event':<20}{'system, client':<28}{'median':>10}{'longest':>10}\n")
     for event, row in rows.items():
         for label, times in row.items():

@@ -1,6 +1,7 @@
 """A short form of `make bench` in containers, from a copy of the checkout that only its owner can read."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,15 @@ from deploy.containers.image import IGNORED, SOURCES
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
+
+
+def kernel_has_netem():
+    """Ask tc itself, so that a fault in Synod's own probe cannot hide behind the relay."""
+    container = ["docker", "run", "--rm", "--network=none", "--user=root", "--cap-add=NET_ADMIN", "--entrypoint=tc"]
+    command = [*container, BENCH_IMAGE, "qdisc", "add", "dev", "lo", "root", "netem", "delay", "1ms"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0 or re.search("qdisc (kind is unknown|not found)|RTNETLINK.*No such file", done.stderr)
+    return done.returncode == 0
 
 
 def test_make_bench_builds_its_image_resumes_and_answers(tmp_path):
@@ -42,6 +52,6 @@ def test_make_bench_builds_its_image_resumes_and_answers(tmp_path):
     [directory] = tmp_path.glob("results/*")
     runs = read_results(directory).runs
     assert [(run.deployment.driver, run.verdict.good) for run in runs] == [("docker", True)] * 6
-    assert {run.network.shaper for run in runs} <= {"netem", "relay"}
+    assert {run.network.shaper for run in runs} == {"netem" if kernel_has_netem() else "relay"}
     assert [(fault.address, fault.error) for run in runs for fault in run.faults] == [("silent", "")] * 2
     assert (directory / "report.html").is_file()

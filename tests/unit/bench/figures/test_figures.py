@@ -13,8 +13,9 @@ from unittest.mock import MagicMock
 import msgspec
 import pytest
 
-from bench.figures import conditions, micro_tables, pages, suite_tables
+from bench.figures import conditions, etcd_tables, micro_tables, pages
 from bench.figures.conditions import FiguresError
+from bench.figures.data_files import DATA
 from bench.figures.markdown import REGION, fill_regions
 from bench.figures.plan import PLAN, Measurement
 from bench.figures.runner import Runner
@@ -28,6 +29,8 @@ ROOT = Path(__file__).parents[4]
 PAGE = (
     "before\n<!-- figures: keys -->\nstale\n<!-- /figures -->\n<!-- figures: provenance -->\n<!-- /figures -->\nafter\n"
 )
+TLS_REGION = "<!-- figures: tls -->\n<!-- /figures -->\n"
+TLS = {"runs": {name: [{"puts_per_s": 1, "median_ms": 1}] for name in ("plain", "tls", "tls and token")}}
 KEYS = {"load": 20, "restart": 1, "replace": 2, "backup": 4.25, "disk": 2, "memory": 300}
 PRINTS = Measurement("prints", 100, "python -c 'print([1])'", "")
 
@@ -72,10 +75,9 @@ def test_only_a_trial_runs_under_bad_conditions(checkout, tmp_path, monkeypatch,
     assert Runner(root=checkout, directory=tmp_path, trial=True).run([PRINTS]) == []
 
 
-@pytest.mark.parametrize(
-    "suite", ["variants", str(Path(conditions.__file__).with_name("containers.toml"))], ids=["variants", "containers"]
-)
-def test_containers_are_measured_only_with_the_image_that_is_kept_current(suite):
+@pytest.mark.parametrize("suite", ["variants", "containers.toml", "shapers.toml"])
+def test_containers_are_measured_only_with_the_image_that_is_kept_current(suite, monkeypatch):
+    monkeypatch.chdir(ROOT / "bench/figures")
     assert {experiment.cluster.image for experiment in load_suite(suite).experiments} == {BENCH_IMAGE}
 
 
@@ -110,23 +112,43 @@ def test_a_region_without_a_result_loses_its_old_figures(checkout, tmp_path, cha
 
 @pytest.mark.parametrize(("changes", "reason"), [({"trial": True}, "trial"), ({"commit": "def"}, "--mixed")])
 def test_trials_and_mixed_commits_stay_out_of_the_manual(checkout, tmp_path, changes, reason):
+    (checkout / "README.md").write_text(PAGE + TLS_REGION)
     save(tmp_path)
     with pytest.raises(FiguresError, match=reason):
         pages.render(save(tmp_path, "tls", **changes), checkout, checkout)
-    assert (checkout / "README.md").read_text() == PAGE
+    assert (checkout / "README.md").read_text() == PAGE + TLS_REGION
+    assert not (checkout / DATA).exists()
 
 
-def test_one_measurement_of_another_commit_rewrites_only_its_own_table(checkout, tmp_path):
-    others = "<!-- figures: tls -->\nkept\n<!-- /figures -->\n<!-- figures: summary -->\nkept\n<!-- /figures -->\n"
-    (checkout / "README.md").write_text(PAGE + others)
-    save(tmp_path, "tls")
-    problems = pages.render(save(tmp_path, commit="def"), checkout, checkout, only=["keys"])
+def test_one_measurement_of_another_commit_rewrites_only_its_own_table_and_is_named(checkout, tmp_path):
+    (checkout / "README.md").write_text(PAGE + TLS_REGION)
+    pages.render(save(tmp_path), checkout, checkout)
+    (tmp_path / "keys/stdout").write_text(json.dumps(KEYS | {"backup": 9}))
+    assert pages.render(save(tmp_path, "tls", TLS, commit="def"), checkout, checkout, only=["tls"]) == []
     text = (checkout / "README.md").read_text()
     assert "| `synod backup`, s | 4.25 |" in text
-    assert "at commit `def`" in text
-    assert text.endswith("<!-- figures: provenance -->\n<!-- /figures -->\nafter\n" + others)
-    [problem] = problems
-    assert problem.startswith("the region summary keeps its earlier figures: it also needs etcd")
+    assert "Exceptions: tls at commit `def`" in text
+    assert pages.check(checkout) == []
+
+
+@pytest.mark.parametrize("edited", ["README.md", f"{DATA}/keys.json"])
+@pytest.mark.parametrize(("old", "new", "region"), [("4.25", "3.25", "keys"), ("abc", "def", "provenance")])
+def test_the_check_finds_an_edit_of_a_table_or_of_its_data(checkout, tmp_path, *, edited, old, new, region):
+    pages.render(save(tmp_path), checkout, checkout)
+    assert pages.check(checkout) == []
+    (checkout / edited).write_text((checkout / edited).read_text().replace(old, new))
+    assert f"the region {region} of README.md differs from its data" in pages.check(checkout)
+    pages.render({}, checkout, checkout)  # as in a clone, which has no saved results
+    assert pages.check(checkout) == []
+
+
+def test_a_table_that_no_page_has_is_printed_and_not_published(checkout, tmp_path):
+    save(tmp_path)
+    saved = save(tmp_path, "tls", TLS)
+    assert pages.render(saved, checkout, checkout) == []
+    [text], problems = pages.unpublished_tables(saved, checkout, ["keys", "tls"])
+    assert ("| mutual TLS | 1.00×" in text, problems) == (True, [])
+    assert [path.name for path in (checkout / DATA).iterdir()] == ["keys.json"]
 
 
 def test_an_unclosed_region_swallows_no_prose():
@@ -134,10 +156,10 @@ def test_an_unclosed_region_swallows_no_prose():
     assert fill_regions(page, {"keys": "new"}) == page
 
 
-def test_the_page_shows_every_measurement_once():
+def test_every_measurement_has_one_table_and_the_page_shows_none_twice():
     regions = [match[2] for match in REGION.finditer((ROOT / "docs/reference/performance.md").read_text())]
-    assert sorted(regions) == sorted([*pages.TABLES, "provenance", "failover"])
-    shown = [source for name in pages.TABLES for source in pages.SOURCES.get(name, (name,))]
+    assert sorted(regions) == sorted({*regions} & {*pages.TABLES, *pages.SUMMARIES, "provenance"})
+    shown = [source for name in pages.TABLES for source in pages.sources_of(name)]
     assert sorted(shown) == sorted(measurement.name for measurement in PLAN)
 
 
@@ -161,7 +183,7 @@ def point_of(target, in_flight, rates=(100, 100, 100), label=""):
 
 @pytest.mark.parametrize(("rates", "expected"), CONTROLS)
 def test_each_row_beside_etcd_shows_its_own_control_or_none(monkeypatch, rates, expected):
-    monkeypatch.setattr(suite_tables, "verdict", lambda *_: "")
+    monkeypatch.setattr(etcd_tables, "verdict", lambda *_: "")
     points = [point_of(target, in_flight) for target in ("synod", "etcd", "bare") for in_flight in (1, 512)]
     points.append(point_of("etcd", 1, rates, "control: etcd again"))
     runs = [MagicMock(verdict=MagicMock(bad=False))]
@@ -169,9 +191,7 @@ def test_each_row_beside_etcd_shows_its_own_control_or_none(monkeypatch, rates, 
         MagicMock(experiments=[SimpleNamespace(name=name, title=name, values=[1, 512], points=points, runs=runs)])
         for name in ("put", "own-client")
     )
-    summary = pages._summary(etcd, own, MagicMock(output=KEYS))
-    assert (summary.count("| within the noise |"), "failed" in summary) == (4, False)
-    for text in (suite_tables.like_for_like(etcd), suite_tables.own_client(own)):
+    for text in (etcd_tables.like_for_like(etcd), etcd_tables.own_client(own)):
         header, _, controlled, uncontrolled, *_ = text.splitlines()
         assert f"| {expected}" in controlled
         assert "| none |" in uncontrolled
@@ -193,7 +213,7 @@ def test_each_row_of_the_watches_shows_the_control(rates, expected):
 @pytest.mark.parametrize("measurement", PLAN, ids=lambda measurement: measurement.name)
 def test_every_command_of_the_plan_parses(measurement, monkeypatch, tmp_path):
     def parse_and_exit(parser, *_):
-        _, unknown = parser.parse_known_args(words[2:])
+        _, unknown = parser.parse_known_args(words[2:] if words[0] == "-m" else words[1:])
         sys.exit(f"unknown: {unknown}")
 
     monkeypatch.chdir(tmp_path)
@@ -202,5 +222,6 @@ def test_every_command_of_the_plan_parses(measurement, monkeypatch, tmp_path):
     if program == "synod":
         parse_command(words)
     else:
+        run, name = (runpy.run_module, words[1]) if words[0] == "-m" else (runpy.run_path, str(ROOT / words[0]))
         with pytest.raises(SystemExit, match=r"unknown: \[\]"):
-            runpy.run_module(words[1], run_name="__main__")
+            run(name, run_name="__main__")

@@ -1,0 +1,87 @@
+"""The README's figures, and the first screen of the performance page.
+
+Their rows are fixed, so a loss is shown as a win is. Each figure takes the caveats of its full table along.
+"""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import Final
+
+from bench.figures import etcd_tables
+from bench.figures.markdown import caveats, numbers, table
+from bench.figures.saved import Saved
+from bench.figures.suite_tables import ranked_cells, throughput_ratio
+from bench.report.significance import LOST_WAIT, MEAN_LATENCY, SURVIVING_WAIT
+
+_ANSWERS: Final = {
+    "a training's call": ("training", MEAN_LATENCY),
+    "a model server's call": ("serving", MEAN_LATENCY),
+    "a region is lost: wait elsewhere": ("region-loss", SURVIVING_WAIT),
+    "wait in that region": ("region-loss", LOST_WAIT),
+}
+_REQUESTS: Final = {
+    "single puts, 1 caller": ("put", 1),
+    "single puts, 512 callers": ("put", 512),
+    "linearizable gets, 64 callers": ("get", 64),
+    "pages of 500 keys, 2 callers": ("page", 2),
+    "transactions of 128 puts, 4 callers": ("batch", 4),
+}
+
+
+def answers(saved: Saved) -> str:
+    """Tabulate the answers of ``make bench``."""
+    views = {view.name: view for view in saved.experiments}
+    columns = [ranked_cells(views[name], metric) for name, metric in _ANSWERS.values()]
+    rows = []
+    for label in views["training"].labels:
+        points = [point for view in views.values() for point in view.of(label)]
+        marks = sorted({point.mark for point in points} - {"checked"}) or ["consistent"]
+        rows.append((f"`{label}`", *(column[label] for column in columns), "; ".join([*marks, *caveats(*points)])))
+    return table(("protocol", *_ANSWERS, "verdict"), rows)
+
+
+def beside_etcd(etcd: Saved, transactions: Saved, batched: Saved) -> str:
+    """Tabulate throughputs relative to etcd's."""
+    views = {view.name: view for saved in (etcd, transactions) for view in saved.experiments}
+    loads = {title: etcd_tables.points_at(views[name], callers) for title, (name, callers) in _REQUESTS.items()}
+    loads["puts batched by Synod's own client, against etcd's transactions"] = etcd_tables.batched_points(batched)
+    rows = [
+        (title, throughput_ratio(points["synod"], points["etcd"]), etcd_tables.compare_with_etcd(points))
+        for title, points in loads.items()
+    ]
+    return table(("load", "throughput relative to etcd (95 % interval)", "Synod is"), rows)
+
+
+def overview(pauses: Saved, idle: Saved, organisation: Saved, mlflow: Saved) -> str:
+    """Tabulate the main figures other than throughputs beside etcd's."""
+
+    def pause_ms(event: str) -> list[float]:
+        return [median(pauses.output[event][f"{system}, etcd API"]) for system in ("multipaxos", "etcd")]
+
+    stores, servers, search = ("Synod", "etcd"), ("Synod", "MLflow"), mlflow.output["cases"]["newest 100"]
+    rows = [
+        ("pause when the leader is killed, ms", "etcd", *pause_ms("leader killed")),
+        ("pause when the leader falls silent, ms", "etcd", *pause_ms("leader silent")),
+        ("pause when a member is added, ms", "etcd", *pause_ms("member added")),
+        ("an idle cluster's memory, MB", "etcd", *(idle.output["memory_mb"][side]["rss"] for side in stores)),
+        ("live trainings sustained (one run)", "MLflow", *_sustained(organisation)),
+        ("a repeated search of 10,000 runs, ms", "MLflow", *(search[side]["median_ms"] for side in servers)),
+        ("the first search, without a warm-up, ms", "MLflow", *(search[side]["first_ms"] for side in servers)),
+    ]
+    return table(("figure", "compared with", "Synod", "the other"), rows)
+
+
+def _sustained(saved: Saved) -> list[str]:
+    return [numbers(saved.output["sides"][side]["sustained"]) for side in ("Synod", "MLflow")]
+
+
+def headline(saved: Saved) -> str:
+    """Caption the README's plot."""
+    own, other = _sustained(saved)
+    return (
+        "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
+        f"In one run on two cores, Synod sustained {own} live trainings while a search of their runs took under a "
+        f"second. MLflow's server\non PostgreSQL sustained {other} "
+        "([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
+    )
