@@ -86,10 +86,13 @@ def render(names: tuple[str, ...], mixed: bool, into: Path, trial: bool) -> None
 
 
 @figures.command()
-def check() -> None:
+@click.option("--fix", is_flag=True, help="First rewrite the tables from their data files.")
+def check(fix: bool) -> None:
     """Fail if a table differs from what its data files give."""
+    if fix:
+        pages.render({}, ROOT, ROOT)
     if problems := pages.check(ROOT):
-        raise FiguresError(f"{'; '.join(problems)}. `python -m bench.figures render` rewrites the pages")
+        raise FiguresError(f"{'; '.join(problems)}. `python -m bench.figures check --fix` rewrites the tables")
 
 
 @figures.command()

@@ -70,7 +70,7 @@ def _reduce(run: RunResult, details: Collection[Detail]) -> RunResult:
         run,
         series=run.series if "series" in details else Series(),
         latencies=run.latencies if "histograms" in details else [replace(each, hdr="") for each in run.latencies],
-        stages=[],
+        stages=[replace(each, hdr="") for each in run.stages if each.name == "total"],  # they show who led
         verdict=replace(run.verdict, history=""),
     )
 

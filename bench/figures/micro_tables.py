@@ -201,8 +201,11 @@ def pauses(saved: Saved) -> str:
 def fanout(saved: Saved) -> str:
     """Tabulate the CPU time that many watches, leases and lock waiters cost."""
     sides = [saved.output[side] for side in ("synod", "etcd")]
-    rows = [(step, *(median_and_range([run[step] for run in runs]) for runs in sides)) for step in sides[0][0]]
-    return table(("CPU seconds of all servers: median (range)", "Synod", "etcd"), rows)
+    *rows, (_, own, other) = [
+        (step, *(median_and_range([run[step] for run in runs]) for runs in sides)) for step in sides[0][0]
+    ]
+    elections = f"\n\nElections, including that after the kill: {own} on Synod, and {other} on etcd."
+    return table(("CPU seconds of all servers: median (range)", "Synod", "etcd"), rows) + elections
 
 
 def idle(saved: Saved) -> str:

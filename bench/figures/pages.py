@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
@@ -137,6 +138,8 @@ def check(root: Path) -> list[str]:
         for match in REGION.finditer((root / page).read_text(encoding="utf-8")):
             if fill_regions(match[0], regions) != match[0]:
                 problems.append(f"the region {match[2]} of {page} differs from its data")
+            linked = re.findall(r"\]\(figures/(.+?)\.json\)", match[0])
+            problems += [f"{data_files.DATA}/{name}.json is missing" for name in linked if name not in data]
     return list(dict.fromkeys(problems))
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from statistics import median
+from statistics import fmean, median
 from typing import Final
 
 import msgspec
@@ -14,7 +14,6 @@ from bench.model.calibration import Calibration
 from bench.model.calibration_files import reliability_warnings
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import duration_text, mean_text, ratio_text, share_text
-from bench.report.impacts import impact_rows
 from bench.report.predictions import Model
 from bench.report.significance import MEAN_LATENCY, Metric
 from bench.report.standings import rank_points
@@ -33,11 +32,13 @@ def throughput_ratio(point: PointView, baseline: PointView) -> str:
 
 
 def variants(saved: Saved) -> str:
-    """Tabulate the figures of ``make bench`` by region."""
+    """Tabulate the figures of ``make bench`` by region. Like the README's, they are means over the repetitions."""
     names, rows = saved.experiments[0].region_names, []
     for view in saved.experiments:
         for point in view.points:
-            waits = {row.region: numbers(row.longest_wait_ms) for row in impact_rows(point)}
+            impacts = [impact for run in point.usable for impact in run.impacts]
+            by_region = {name: [each.longest_wait_ms for each in impacts if each.region == name] for name in names}
+            waits = {name: numbers(fmean(longest_ms)) for name, longest_ms in by_region.items() if longest_ms}
             cells = [waits.get(name) or mean_text(point.latency(region=name).mean) for name in names]
             rows.append((f"{view.name}: {'longest wait' if waits else 'mean'}", point.label, *cells, verdict(point)))
     return f"{table(('ms', 'protocol', *map(str.title, names), 'verdict'), rows)}\n\n{_shaping(saved.experiments[0])}"
@@ -59,7 +60,7 @@ def _shaping(view: ExperimentView) -> str:
 
 
 def ranked_cells(view: ExperimentView, metric: Metric) -> dict[str, str]:
-    """Format each target's duration, with the interval of its ratio to the lowest.
+    """Format each target's duration, with its standing and the interval of its ratio to the lowest.
 
     It is bold only if it is shown to be the best, or as good as the best.
     """
@@ -68,10 +69,10 @@ def ranked_cells(view: ExperimentView, metric: Metric) -> dict[str, str]:
     for entry in standings.entries:
         text, ratio = duration_text(entry.value), entry.ratio
         if entry.standing in {"best", "equal"}:
-            text = f"**{text}**"
-        elif ratio and ratio.low and ratio.high:
-            text += f" ({ratio.low:.2f}–{ratio.high:.2f}×)"
-        cells[entry.point.label] = text
+            cells[entry.point.label] = f"**{text}**" if len(standings.entries) > 1 else text
+        else:
+            interval = f", {ratio.low:.2f}–{ratio.high:.2f}×" if ratio and ratio.low and ratio.high else ""
+            cells[entry.point.label] = f"{text} ({entry.standing}{interval})"
     return cells
 
 

@@ -142,6 +142,12 @@ def test_the_check_finds_an_edit_of_a_table_or_of_its_data(checkout, tmp_path, *
     assert pages.check(checkout) == []
 
 
+def test_the_check_finds_a_data_file_that_was_not_committed(checkout, tmp_path):
+    pages.render(save(tmp_path), checkout, checkout)
+    (checkout / DATA / "keys.json").unlink()
+    assert pages.check(checkout) == [f"{DATA}/keys.json is missing"]
+
+
 def test_a_table_that_no_page_has_is_printed_and_not_published(checkout, tmp_path):
     save(tmp_path)
     saved = save(tmp_path, "tls", TLS)
