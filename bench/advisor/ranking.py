@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from functools import partial
 from itertools import takewhile
 from typing import Final
 
@@ -60,7 +59,7 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
 
     entries: list[Entry]
     tied: list[Entry]
-    """The fastest entry that may be recommended, and those that may be and cannot be told from it."""
+    """The entries that may be recommended, and that no other such entry beats."""
     recommended: Entry
     baseline: Entry | None
     """The fastest entry that gives nothing up: MultiPaxos with majorities, unless that was left out or is slower."""
@@ -74,7 +73,7 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
         """The tied entries whose runs do not show them equal to the recommendation, each relative to it."""
         rivals = [entry for entry in self.tied if entry is not self.recommended]
         pairs = [(entry, _contrast(entry, self.recommended, self.entries)) for entry in rivals]
-        return [(entry, found) for entry, found in pairs if found is not None and found.outcome != "equal"]
+        return [(entry, found) for entry, found in pairs if found is not None and found.outcome == "undecided"]
 
     @property
     def by_protocol(self) -> list[Entry]:
@@ -103,8 +102,10 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     comparable = [entry for entry in comparable if not (rough and entry.rough)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
     eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain, ordered)]
-    is_tied = partial(_is_noise, entries=ordered) if measured else is_close
-    tied = [entry for entry in eligible if is_tied(entry, eligible[0])]
+    if measured:
+        tied = [entry for entry in eligible if all(_is_noise(entry, other, ordered) for other in eligible)]
+    else:
+        tied = [entry for entry in eligible if is_close(entry, eligible[0])]
     recommended = _break_tie(tied, cluster)
     faster = takewhile(lambda entry: entry is not eligible[0], comparable)
     alternatives = {entry.candidate.protocol: entry for entry in reversed(list(faster))}

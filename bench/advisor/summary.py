@@ -79,7 +79,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
                     "so its rank is undecided without longer runs (--seconds)."
                 )
             if entry.runs is not None and entry.runs.falls_behind:
-                yield f"{entry.candidate.label} was {entry.runs.overload}, so its latency is that of a growing queue."
+                yield f"{entry.candidate.label} fell behind ({entry.runs.overload}), so its latency is that of a queue."
         if not self.measured:
             yield "Predicted for replicas that are not saturated; --measure runs the best few."
         if any(entry.rough for entry in self.ranking.entries):

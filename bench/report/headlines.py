@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
+from msgspec.structs import replace
+
 from bench.report.formatting import duration_text, number, percent_text, ratio_text
 from bench.report.impacts import has_impacts, is_closed_loop, lost_regions
 from bench.report.peaks import peak_limit, rank_peaks
@@ -165,7 +167,7 @@ def headline(view: ExperimentView) -> str:
     if unranked:
         sentence += ". Not ranked: " + "; ".join(f"{wording.name(label)} ({why})" for label, why in unranked.items())
     ranked = [entry.point for _, standings in clauses for entry in standings.entries]
-    if overloads := [wording.overload(point) for point in ranked if point.overload.startswith("overloaded")]:
+    if overloads := [wording.overload(point) for point in ranked if point.is_overloaded]:
         sentence += f". Overloaded, so a lower rate may serve more: {'; '.join(dict.fromkeys(overloads))}"
     if drifts := [wording.drift(point) for point in ranked if point.drift and not point.falls_behind]:
         sentence += f". No steady state, so a longer warm-up may change the result: {'; '.join(dict.fromkeys(drifts))}"
@@ -203,9 +205,15 @@ def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
     return [*clauses, (scope, rank_peaks(view))]
 
 
+def _rank_at(view: ExperimentView, value: Scalar, metric: Metric) -> Standings:
+    """Rank the targets at one value of the axis. They may keep up there, although another value overloads them."""
+    points = _points_at(view, value)
+    return rank_points(points, metric_of(replace(view, points=points)) if metric == THROUGHPUT else metric)
+
+
 def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standings]]:
     """Return a clause for each stretch of the axis with the same leaders, or else for both its ends."""
-    by_value = {value: rank_points(_points_at(view, value), metric) for value in view.values}
+    by_value = {value: _rank_at(view, value, metric) for value in view.values}
     stretches = [
         list(values)
         for _, values in groupby(by_value, key=lambda value: {entry.point.label for entry in by_value[value].leaders})

@@ -7,6 +7,7 @@ between the most that the target served and the next rate that overloaded it.
 from __future__ import annotations
 
 import math
+from itertools import takewhile
 
 from bench.report.significance import THROUGHPUT, Contrast, Doubt, mean_of
 from bench.report.standings import Standings, rank_points
@@ -15,7 +16,9 @@ from bench.report.views import SERVED_SHARE_MIN, ExperimentView, PointView
 
 def peak_limit(view: ExperimentView, peak: PointView) -> float:
     """Return an upper bound on the peak of the target whose best point is ``peak``; infinity if there is none."""
-    rates = [point.offered for point in view.of(peak.label) if point.falls_behind]
+    # A generator that could not offer one rate cannot offer a higher one either.
+    offered = takewhile(lambda point: not (point.harness_limited and point.falls_behind), view.of(peak.label))
+    rates = [point.offered for point in offered if point.is_overloaded]
     return min((rate for rate in rates if rate > mean_of(peak, THROUGHPUT)), default=math.inf)
 
 
@@ -23,12 +26,18 @@ def rank_peaks(view: ExperimentView) -> Standings:
     """Rank each target's best point. In an open loop, a claim must hold wherever in its bracket each peak lies."""
 
     def within_brackets(one: PointView, other: PointView, found: Contrast) -> Contrast:
-        if not one.offered:
-            return found
         lower, higher = sorted((one, other), key=lambda point: mean_of(point, THROUGHPUT))
         if mean_of(higher, THROUGHPUT) >= SERVED_SHARE_MIN * peak_limit(view, lower) and found.outcome != "equal":
             return found._replace(ratio=None)
-        return Contrast("undecided", Doubt.SKIPPED_KNEE)
+        not_ahead = [lower] if found.doubt is None else [lower, higher]
+        beyond = [
+            point for peak in not_ahead for point in view.of(peak.label) if float(point.value) >= float(peak.value)
+        ]
+        if any(point.harness_limited for point in beyond):
+            return Contrast("undecided", Doubt.CLIENT_BOUND)
+        if any(point.fails_load for point in beyond):
+            return Contrast("undecided", Doubt.FAILED_OPERATIONS)
+        return Contrast("undecided", Doubt.SKIPPED_KNEE) if one.offered else found
 
     # A violation at any load disqualifies the target, and not only that point.
     peaks = [

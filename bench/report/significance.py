@@ -52,6 +52,7 @@ class Doubt(Enum):
 
     MISSING_CALLS = "undecided without longer runs (some calls have no samples)"
     CLIENT_BOUND = "undecided, because the load generator was the limit"
+    FAILED_OPERATIONS = "undecided, because operations failed"
     SKIPPED_KNEE = "undecided without more rates near the knee"
     SINGLE_RUN = "undecided without repetitions"
     NOISE = "undecided within the noise of the repetitions"
@@ -136,8 +137,8 @@ def _contrast_samples(own: Sample, others: Sample, rest: Sequence[Sample], *, hi
 
 
 def _difference(own: Sample, others: Sample, confidence: float) -> Estimate | None:
-    if len(common := own.keys() & others.keys()) > 1:
-        return estimate([own[repetition] - others[repetition] for repetition in common], confidence)
+    if own.keys() == others.keys():
+        return estimate([own[repetition] - others[repetition] for repetition in own], confidence)
     return unpaired_difference([*own.values()], [*others.values()], confidence)
 
 

@@ -67,6 +67,10 @@ def rank_points(
     unranked = {point.label: reason for point in points if (reason := find_disqualification(point, metric))}
     unranked |= _unlike_the_rest([point for point in points if point.label not in unranked])
     ranked = [point for point in points if point.label not in unranked]
+    if metric == MEAN_LATENCY and any(point.keeps_up for point in ranked):
+        # The latency of a growing queue depends on the length of the run.
+        unranked |= {point.label: point.overload for point in ranked if point.is_overloaded}
+        ranked = [point for point in ranked if point.label not in unranked]
     ranked.sort(key=lambda point: mean_of(point, metric), reverse=metric.higher_is_better)
     contrasts = {
         one.label: {
@@ -82,13 +86,18 @@ def rank_points(
         row = contrasts[point.label]
         standing: Standing = "best" if point.label in leaders else "worse"
         if standing == "best" and len(leaders) > 1:
-            standing = "equal" if all(row[label].is_as_good for label in row.keys() & leaders) else "undecided"
+            standing = "equal" if all(each.is_as_good for each in row.values()) else "undecided"
         return Entry(
             point, mean_of(point, metric), standing, None if point is ranked[0] else row[ranked[0].label].ratio
         )
 
-    doubts = {contrasts[one][other].doubt for one in leaders for other in leaders if one != other}
-    doubt = next((doubt for doubt in Doubt if doubt in doubts), None)
+    doubts = {
+        each.doubt
+        for one in leaders
+        for other, each in contrasts[one].items()
+        if other in leaders or not each.is_as_good
+    }
+    doubt = next((doubt for doubt in Doubt if doubt in doubts and len(leaders) > 1), None)
     return Standings(metric=metric, entries=[*map(entry_of, ranked)], unranked=unranked, doubt=doubt)
 
 

@@ -27,7 +27,7 @@ from bench.results import (
     points_of,
 )
 from bench.results.blocks import find_drift
-from bench.results.estimates import ratio_of_means
+from bench.results.estimates import ratio_of_means, unpaired_ratio_of_means
 from bench.results.weighting import mixture, supports, weigh, weighted_latencies
 from bench.workloads.config import WRITING
 from replica.text.plurals import counted
@@ -43,6 +43,9 @@ KNEE_SLOPE: Final = 0.5
 
 SERVED_SHARE_MIN: Final = 0.95
 """A target that completes this share of an open loop's operations is not saturated."""
+
+SHEDDING_ERRORS: Final = ("Overloaded", "OverloadTimeout")
+"""The client errors by which a target itself reports an overload."""
 
 LOAD_AXES: Final = frozenset({"load.in_flight", "load.rate", "in_flight", "rate"})
 """Axes that are plotted as a latency-throughput curve."""
@@ -342,16 +345,35 @@ class PointView(msgspec.Struct, kw_only=True):
     @property
     def falls_behind(self) -> bool:
         """True if the target did not keep up with an open loop, by more than a short run misses by chance."""
-        share = self.served_share
+        return self._has_shortfall(excused=0)
+
+    def _has_shortfall(self, *, excused: float) -> bool:
         due = sum(run.summary.offered * (run.measured_s[1] - run.measured_s[0]) for run in self.usable)
-        return share < SERVED_SHARE_MIN and (1 - share) * due > math.sqrt(due)
+        missing = (1 - self.served_share) * due - excused
+        return missing > max((1 - SERVED_SHARE_MIN) * due, math.sqrt(due))
+
+    @property
+    def keeps_up(self) -> bool:
+        """True if the target served an open loop's load, so that its throughput is only the offered rate."""
+        return bool(self.offered) and not self.falls_behind
+
+    @property
+    def fails_load(self) -> bool:
+        """True if failed operations explain why the target fell behind, as when its storage is full."""
+        return self.falls_behind and not self._has_shortfall(excused=sum(map(_failures_not_shed, self.usable)))
+
+    @property
+    def is_overloaded(self) -> bool:
+        """True if the target fell behind, and neither errors, a fault nor the load generator can be the cause."""
+        has_faults = any(run.faults for run in self.usable)
+        return self.falls_behind and not (self.fails_load or has_faults or self.harness_limited)
 
     @property
     def overload(self) -> str:
-        """The caveat of a point that falls behind; otherwise empty. A fault may be the cause instead of the load."""
+        """The caveat of a point that falls behind, for whatever cause; otherwise empty."""
         if not self.falls_behind:
             return ""
-        cause = "" if any(run.faults for run in self.usable) else "overloaded: "
+        cause = "overloaded: " if self.is_overloaded else ""
         return f"{cause}served {self.served_share:.0%} of the offered load"
 
     def flags(self) -> list[str]:
@@ -393,6 +415,12 @@ class PointView(msgspec.Struct, kw_only=True):
             f"{len(self.runs) - len(runs)} of {counted(len(self.runs), 'run')} failed": len(runs) < len(self.runs),
         }
         return [text for text, applies in caveats.items() if applies]
+
+
+def _failures_not_shed(run: RunResult) -> float:
+    """Estimate the failed operations other than by load shedding. Errors are counted by type only for a whole run."""
+    shed_share = sum(run.errors.get(name, 0) for name in SHEDDING_ERRORS) / max(1, sum(run.errors.values()))
+    return (run.summary.failed + run.summary.unknown) * (1 - shed_share)
 
 
 def _ignores_axis(run: RunResult) -> bool:
@@ -521,10 +549,12 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     def ranked_by(self) -> Literal["throughput", "mean latency"]:
         """What decides the experiment. Throughput over regions is mostly the nearest one's, and a mix's users pause.
 
-        In an open loop that saturates no target, throughput is only the offered load.
+        Nor can throughput tell apart the targets that keep up with an open loop.
         """
-        summaries = [run.summary for run in self.runs if run.usable]
-        keeps_up = bool(summaries) and all(map(_keeps_up, summaries))
+        by_value = [[point for point in self.points if point.value == value and point.usable] for value in self.values]
+        keeps_up = any(by_value) and all(
+            sum(point.keeps_up for point in points) >= min(2, len(points)) for points in by_value
+        )
         return "mean latency" if self.wide_area or self.calls or keeps_up else "throughput"
 
     @property
@@ -583,19 +613,19 @@ def leader_mismatch(one: PointView, other: PointView) -> str:
 
 
 def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], float]) -> Estimate | None:
-    """Return the ratio ``one`` / ``other`` of a metric's means, with an interval that is paired by repetition."""
-    others = {run.repetition: of(run) for run in other.usable}
-    pairs = [(of(run), others[run.repetition]) for run in one.usable if run.repetition in others]
-    paired = ratio_of_means(pairs)
-    if paired is None:
+    """Return the ratio ``one`` / ``other`` of a metric's means.
+
+    The interval is paired by repetition. It is Welch's if only one side completed some repetition.
+    """
+    own, others = ({run.repetition: of(run) for run in point.usable} for point in (one, other))
+    result = ratio_of_means([(own[repetition], others[repetition]) for repetition in own if repetition in others])
+    if result is None:
         return None
-    # The means that are printed also have the repetitions that only one side completed.
-    quotient = statistics.fmean(map(of, one.usable)) / statistics.fmean(others.values())
-    is_deterministic = one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True)))
-    if paired.low is None or paired.high is None or is_deterministic:
-        return msgspec.structs.replace(paired, mean=quotient, low=None, high=None)
-    shift = quotient / paired.mean
-    return msgspec.structs.replace(paired, mean=quotient, low=shift * paired.low, high=shift * paired.high)
+    above, below = [*own.values()], [*others.values()]
+    if own.keys() != others.keys():
+        result = unpaired_ratio_of_means(above, below)
+    is_deterministic = one.simulated and other.simulated and all_equal(above) and all_equal(below)
+    return without_interval(result) if is_deterministic else result
 
 
 def all_equal(values: Sequence[float]) -> bool:

@@ -16,7 +16,7 @@ from itertools import combinations
 from statistics import fmean, median
 from typing import Final, TypeAlias
 
-from bench.results.estimates import Estimate, t_quantile, unpaired_ratio
+from bench.results.estimates import Estimate, t_quantile, unpaired_ratio, unpaired_ratio_of_means
 
 Sample: TypeAlias = Mapping[int, float]
 """A target's figures, by repetition."""
@@ -35,13 +35,16 @@ def simultaneous_ratio(
 ) -> Estimate:
     """Return the ratio of two means. Each needs two or more positive figures; ``rest`` are the other targets.
 
-    Samples without two repetitions in common get Welch's interval.
+    Samples whose repetitions differ get Welch's interval. With none in common, the means are geometric, as in the
+    table that compares two directories.
     """
     level, common = adjusted_confidence(confidence, comparisons), sorted(one.keys() & other.keys())
-    if (count := len(common)) < 2:
+    if not (count := len(common)):
         unpaired = unpaired_ratio([*one.values()], [*other.values()], level)
         assert unpaired is not None
         return unpaired
+    if one.keys() != other.keys():
+        return unpaired_ratio_of_means([*one.values()], [*other.values()], level)
     pair = [_deviations(sample, common) for sample in (one, other)]
     thirds = [_deviations(sample, common) for sample in rest if all(map(sample.get, common))]
     variance_max = OUTLYING_VARIANCE * median(map(_variance, pair + thirds))

@@ -15,6 +15,9 @@ from bench.results.records import RunResult, Scalar
 CONFIDENCE: Final = 0.95
 """Confidence level of all reported intervals."""
 
+_LOG_HALF_WIDTH_MAX: Final = 20
+"""A wider interval is unbounded. One degree of freedom at a level that is corrected for many targets would overflow."""
+
 
 class Estimate(msgspec.Struct, frozen=True, kw_only=True):
     """A mean over repetitions. ``low`` and ``high`` are None with fewer than two repetitions."""
@@ -99,6 +102,22 @@ def ratio_of_means(pairs: Sequence[tuple[float, float]], confidence: float = CON
     residuals = [count * (one / above - other / below) for one, other in pairs]
     factor = math.exp(_half_width(residuals, 0.0, confidence))
     return Estimate(mean=quotient, low=quotient / factor, high=quotient * factor, count=count, confidence=confidence)
+
+
+def unpaired_ratio_of_means(
+    numerators: Sequence[float], denominators: Sequence[float], confidence: float = CONFIDENCE
+) -> Estimate:
+    """Return the quotient of two positive means, with Welch's interval on its logarithm, by the delta method."""
+    above, below = fmean(numerators), fmean(denominators)
+    error = unpaired_difference(
+        [value / above for value in numerators], [value / below for value in denominators], confidence
+    )
+    assert error is not None
+    quotient = above / below
+    if error.high is None:
+        return msgspec.structs.replace(error, mean=quotient)
+    factor = math.exp(error.high) if error.high < _LOG_HALF_WIDTH_MAX else math.inf
+    return msgspec.structs.replace(error, mean=quotient, low=quotient / factor, high=quotient * factor)
 
 
 @lru_cache(maxsize=256)

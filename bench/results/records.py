@@ -16,6 +16,9 @@ histograms held the operations that ended in the measurement interval. Such a ru
 CEILING_FACTOR: Final = 1.5
 """A throughput within this factor of the generator's ceiling is client-bound."""
 
+_OUTAGES: Final = frozenset({"kill", "crash", "stop", "pause", "partition", "power-off"})
+"""The faults that could take a region down in the releases that did not record `FaultEvent.lost_regions`."""
+
 CHECKED_MIN: Final = 50
 """A verdict on a sample of fewer operations is flagged."""
 
@@ -561,13 +564,24 @@ class RunResult(msgspec.Struct, kw_only=True):
 
     @property
     def lost_regions(self) -> set[str]:
-        """The regions that lost all their replicas to a fault before the end of the measurement interval."""
-        lost: set[str] = set()
-        for fault in self.faults:
-            if fault.at_s < self.measured_s[1]:
-                named = [region for region in self.regions if fault.detail == f"{fault.kind} region {region}"]
-                lost.update(named if fault.lost_regions is None else fault.lost_regions)
-        return lost
+        """The regions that are known to have lost all their replicas before the end of the measurement interval."""
+        return {region for fault in self.faults for region in self._regions_lost_to(fault) or ()}
+
+    def is_region_lost(self, region: str) -> bool | None:
+        """Return whether a region is among `lost_regions`; None if the run has not recorded enough to tell."""
+        if region in self.lost_regions:
+            return True
+        return None if any(self._regions_lost_to(fault) is None for fault in self.faults) else False
+
+    def _regions_lost_to(self, fault: FaultEvent) -> list[str] | None:
+        if fault.at_s >= self.measured_s[1]:
+            return []
+        if fault.lost_regions is not None:
+            return fault.lost_regions
+        if fault.kind not in _OUTAGES or not self.regions:
+            return []
+        named = [region for region in self.regions if fault.detail == f"{fault.kind} region {region}"]
+        return named if named and not fault.error else None
 
     @property
     def early_faults(self) -> list[FaultEvent]:

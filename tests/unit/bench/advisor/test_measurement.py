@@ -91,6 +91,12 @@ def test_a_drawback_needs_a_large_gain_beyond_the_noise(bench, sdpaxos_ms, recom
     assert json.loads(result.stdout)["recommended"]["protocol"] == recommended
 
 
+def test_a_candidate_that_another_beats_is_not_tied_with_a_noisy_fastest_one(bench):
+    latencies_ms = {"fpaxos": [10, 60, 20], "raft": [40] * 3, "multipaxos": [50] * 3}
+    advice = json.loads(bench.measure(latencies_ms, "--protocol multipaxos,raft,fpaxos --json").stdout)
+    assert [entry["protocol"] for entry in advice["ranking"] if entry["tied"]] == ["fpaxos", "raft"]
+
+
 def test_a_rough_prediction_wins_by_a_measurement(bench):
     result = bench.measure({"multipaxos": [129] * 3, "caspaxos": [60] * 3}, "--protocol multipaxos,caspaxos --json")
     recommended = json.loads(result.stdout)["recommended"]

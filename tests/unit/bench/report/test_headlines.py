@@ -5,9 +5,9 @@ import io
 import re
 import shlex
 
-import msgspec
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 from rich.console import Console
 
 from bench.cli import bench
@@ -66,7 +66,7 @@ def rates(**by_label):
 
 
 def repeated(runs):
-    return [*runs, *(msgspec.structs.replace(run, id=f"{run.id}-again", repetition=1) for run in runs)]
+    return [*runs, *(replace(run, id=f"{run.id}-again", repetition=1) for run in runs)]
 
 
 def open_loop(label, offered, throughput, mean_ms):
@@ -164,6 +164,58 @@ def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
 def test_a_peak_leads_if_it_exceeds_a_rate_that_overloaded_the_other(said):
     runs = [*BEYOND_SATURATION, open_loop("a", 600, 600.0, 20.0), open_loop("b", 600, 450.0, 900.0)]
     assert "at peak throughput, a leads with 800–900 operations/s, against 450–600 for b." in said(repeated(runs))
+
+
+@pytest.mark.parametrize("overloaded_ms", [1.0, 3000.0])
+def test_targets_that_keep_up_are_ranked_by_latency_beside_an_overloaded_one(said, overloaded_ms):
+    figures = [("a", 1000.0, 2.0), ("b", 1000.0, 200.0), ("c", 400.0, overloaded_ms)]
+    assert said(repeated([open_loop(label, 1000, served, ms) for label, served, ms in figures])) == (
+        "a leads with a mean latency of 2 ms, against 200 ms (100.00×) for b. "
+        "Not ranked: c (overloaded: served 40% of the offered load)."
+    )
+
+
+def test_an_overload_at_one_value_of_an_axis_leaves_the_others_ranked_by_latency(said):
+    runs = [replace(run, point=replace(run.point, axis="keys")) for run in BEYOND_SATURATION]
+    assert re.match(r"At keys = 100, b leads with a mean latency.* 900, a leads with 800 op", said(repeated(runs)))
+
+
+def sweep_with_a_shortfall():
+    """Return a sweep in which a serves every rate. The last run is b's shortfall."""
+    kept_up = [open_loop(label, rate, float(rate), 5.0) for label, rate in (("a", 500), ("a", 900), ("b", 500))]
+    return [*kept_up, open_loop("b", 900, 400.0, 5.0)]
+
+
+@pytest.mark.parametrize("loop", ["open", "open, then collapsed", "closed"])
+def test_a_client_bound_point_does_not_cap_a_peak(said, loop):
+    runs = sweep_with_a_shortfall()
+    runs[-1].harness_limited = True
+    if loop == "open, then collapsed":
+        runs += [open_loop("a", 2000, 2000.0, 5.0), open_loop("b", 2000, 100.0, 900.0)]
+    for run in runs if loop == "closed" else ():
+        run.summary.offered = 0.0
+    sentence = said(repeated(runs))
+    assert "undecided, because the load generator was the limit" in sentence
+    assert "500–" not in sentence
+
+
+@pytest.mark.parametrize(
+    ("field", "count", "error", "is_overload"),
+    [
+        ("unknown", 2500, "RpcError", False),
+        ("failed", 2500, "StorageFull", False),
+        ("failed", 25, "StorageFull", True),
+        ("failed", 2500, "OverloadTimeout", True),
+    ],
+)
+def test_a_shortfall_that_errors_explain_is_no_overload(tmp_path, field, count, error, is_overload):
+    runs = sweep_with_a_shortfall()
+    runs[-1].errors = {error: count}
+    setattr(runs[-1].summary, field, count)
+    [view] = experiments_of(read_results(write_results(tmp_path, repeated(runs))))
+    assert "overloaded: " * is_overload + "served 44% of the offered load" in view.at("b", 900).flags()
+    expected = "a leads .* 500–900 for b" if is_overload else "because operations failed, .* at least 500 for b"
+    assert re.search(expected, headline(view))
 
 
 def shown_everywhere(path):
@@ -366,7 +418,7 @@ def test_a_fault_without_effect_says_so(said):
 def test_the_surviving_regions_are_ranked_apart_from_the_lost_one(tmp_path, fields):
     def run_of(label, **waits_s):
         impacts = [
-            msgspec.structs.replace(impact_of([(1.0, 1.01), (3.0, 3 + wait_s)], callers=[1]), region=region)
+            replace(impact_of([(1.0, 1.01), (3.0, 3 + wait_s)], callers=[1]), region=region)
             for region, wait_s in waits_s.items()
         ]
         faults = [FaultEvent(at_s=3.0, kind="kill", **fields)]
@@ -381,6 +433,22 @@ def test_the_surviving_regions_are_ranked_apart_from_the_lost_one(tmp_path, fiel
 
 
 @pytest.mark.parametrize(
+    ("detail", "fields", "expected"),
+    [
+        ("kill 1", {}, None),
+        ("kill 1", {"lost_regions": []}, False),
+        ("kill 1", {"at_s": 9.0}, False),
+        ("kill region ohio", {"error": "no such process"}, None),
+        ("slow-disk region ohio", {}, False),
+    ],
+)
+def test_the_export_does_not_guess_whether_a_region_was_lost(tmp_path, detail, fields, expected):
+    fault = replace(FaultEvent(at_s=3.0, kind=detail.split()[0], detail=detail), **fields)
+    run = run_result("x", "a", regions={"ohio": 9.0, "japan": 9.0}, faults=[fault])
+    assert {row["region_lost"] for row in rows_of([read_results(write_results(tmp_path, [run]))])} == {expected}
+
+
+@pytest.mark.parametrize(
     ("text", "replicas", "lost"),
     [("kill 1", [1], []), ("kill 3", [3], ["b"]), ("partition 1,2", [1, 2], ["b"]), ("hung-disk 3", [3], [])],
 )
@@ -391,4 +459,4 @@ def test_a_region_is_lost_only_with_all_its_replicas(text, replicas, lost):
 
 def test_a_label_that_has_equals_signs_gets_no_further_ones():
     deployment = run_result("x", "fpaxos, q1 = 4, q2 = 2").deployment
-    assert display_name(msgspec.structs.replace(deployment, options={"q1": 4, "q2": 2})) == "fpaxos (q1=4, q2=2)"
+    assert display_name(replace(deployment, options={"q1": 4, "q2": 2})) == "fpaxos (q1=4, q2=2)"

@@ -2,12 +2,13 @@
 
 import math
 from random import Random
+from statistics import fmean
 
 import pytest
 
-from bench.report.significance import MEAN_LATENCY, THROUGHPUT
+from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Contrast, Doubt, Metric
 from bench.report.standings import rank_points
-from bench.report.views import PointView
+from bench.report.views import PointView, paired_ratio
 from bench.results import Deployment, RunResult, RunVerdict, Summary
 
 TRIALS = 200
@@ -84,3 +85,34 @@ def test_the_winner_for_serving_is_named_despite_noise(means_ms):
 )
 def test_a_standing_claims_only_what_the_runs_show(latencies_ms, expected, metric):
     assert standings_of(latencies_ms, metric) == expected.split()
+
+
+@pytest.mark.parametrize("sides", [([40, 40.2, 80], [40.1, 40.2]), ([40, 40.2, 76], [52, 52.2])])
+def test_a_repetition_that_one_side_lacks_counts_towards_the_interval(sides):
+    assert standings_of(sides) == ["undecided"] * 2
+    assert standings_of(sides, Metric(lambda run: run.summary.mean_ms - 40)) == ["undecided"] * 2, "with a zero"
+    ratio = paired_ratio(*map(point_of, "ab", sides), MEAN_LATENCY.of)
+    assert ratio.mean == pytest.approx(fmean(sides[0]) / fmean(sides[1]))
+    assert ratio.low < 0.5
+    assert ratio.high > 2
+
+
+def test_a_failed_repetition_hides_no_clear_lead():
+    assert standings_of([[40, 41, 42], [80, 81]]) == ["best", "worse"]
+
+
+def test_two_wild_runs_among_many_targets_are_undecided():
+    assert standings_of([[10, 900], *[[40] * 3] * 14])[0] == "undecided"
+
+
+def test_an_equal_target_is_as_good_as_the_worse_ones_too():
+    latencies_ms = [[99, 100, 101], [103] * 3, [103.5, 106, 108.5]]
+
+    def qualify(one, other, found):
+        outcome = {"02": "better", "20": "worse", "01": "equal", "10": "equal"}.get(one.label + other.label)
+        doubt = {"equal": Doubt.EQUAL, None: Doubt.NOISE}.get(outcome)
+        return Contrast(outcome or "undecided", doubt, is_as_good=outcome in {"better", "equal"})
+
+    standings = rank_points([*map(point_of, "012", latencies_ms)], MEAN_LATENCY, qualify=qualify)
+    assert [entry.standing for entry in standings.entries] == ["equal", "undecided", "worse"]
+    assert standings.doubt == Doubt.NOISE
