@@ -191,7 +191,7 @@ def test_every_condition_has_a_row_or_a_reason():
 async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, condition, role, secure):  # noqa: F811
     # As on etcd, a partition fails the calls that reach the member, and ends the streams that asked for a leader.
     is_partition = condition is Condition.ISOLATED
-    flags = ["-clients", CALLERS, "-writers", CALLERS, "-interval", "700ms", "-puts", 2, "-read-back"]
+    flags = ["-clients", CALLERS, "-writers", CALLERS, "-interval", "100ms", "-puts", 2, "-read-back"]
     flags += ["-ttl", 20] if is_partition else ["-ttl", TTL_S, "-require-leader"]
     async with nodes(tmp_path, etcd__enabled=True, sync_mode="thread") as cluster:
         scene = Scene(cluster, monkeypatch, secure=secure)
@@ -203,10 +203,8 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, cond
             flags += await asyncio.to_thread(enable_authentication, scene.endpoints, ["app"], scene.root)
             flags += ["-ca", files.authority, "-certificate", files.certificate, "-key", files.key]
         scene.node = await cluster.leader() if role == "leader" else (await cluster.followers())[0]
-        # The Go client of 3.4 logs in at its first endpoint, and opens no stream while nothing listens there.
-        goes_down = condition in {Condition.STOPPING, Condition.FAILED, Condition.DAMAGED, Condition.JOINING}
         own = f"127.0.0.1:{scene.node.client_port}"
-        endpoints = ",".join(sorted(scene.endpoints, key=lambda each: (each == own) == goes_down))
+        endpoints = ",".join(sorted(scene.endpoints, key=lambda each: each != own))
         with go.running_load([program, *map(str, flags)]) as verify:
             assert not await asyncio.to_thread(verify, endpoints)
             assert scene.node.engine.watches.count

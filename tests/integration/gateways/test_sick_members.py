@@ -9,11 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from deploy.security.certificates import CertificateAuthority
-from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin
+from replica.gateways.etcd.admission import REQUIRE_LEADER
+from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin, Readiness
+from replica.gateways.etcd.forwarding.upstreams import Upstreams
 from replica.gateways.etcd.services import StreamLogin
 from replica.kv.auth.records import Principal, Proof
 from replica.node.availability import Condition
+from replica.node.maintenance import housekeeping
 from replica.rpc import Channel, RpcError
+from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd_auth import READWRITE, UsersClient
 from tests.support.nodes import eventually, free_addresses, nodes
 
@@ -49,6 +53,40 @@ async def test_a_replica_that_waits_to_join_serves_json_but_is_not_ready(tmp_pat
         assert json.loads(await anext(lines))["result"]["events"] == [{"kv": item}]
         assert Condition.JOINING.value in (await http.get("/readyz")).text
         assert (await http.post("/v3/maintenance/status")).json()["errors"] == [Condition.JOINING.value]
+
+
+@pytest.mark.parametrize("readiness", [Readiness.ELECTING, Readiness.UNAVAILABLE], ids=["election", "lost checks"])
+async def test_a_replica_that_has_long_forwarded_does_not_report_no_leader_at_once(tmp_path, monkeypatch, readiness):
+    """A newcomer has never had a leader of its own, and its admission begins with an election."""
+
+    async def check(_, peer):
+        return peer, readiness
+
+    async def put():
+        request = pb.PutRequest(key=b"k").SerializeToString()
+        await channel.unary("/etcdserverpb.KV/Put", request, metadata=[REQUIRE_LEADER])
+
+    async with (
+        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
+        Channel(await start_with_newcomer(cluster)) as channel,
+    ):
+        monkeypatch.setattr(housekeeping, "ISOLATED_S", 1000)
+        await put()
+        availability, upstreams = cluster.running[2].engine.availability, cluster.running[2]._gateway._router._upstreams
+        availability.set(Condition.ISOLATED)
+        monkeypatch.setattr(Upstreams, "_check", check)
+        if readiness is Readiness.ELECTING:
+            availability.fault = ""  # as after its admission
+        for _ in range(2):
+            await upstreams.wait_for_check()
+        if readiness is Readiness.ELECTING:
+            await put()
+        else:
+            with pytest.raises(RpcError, match="made a member"):
+                await put()
+            monkeypatch.setattr(housekeeping, "ISOLATED_S", 0)
+            with pytest.raises(RpcError, match="no leader"):
+                await put()
 
 
 @pytest.mark.heavy

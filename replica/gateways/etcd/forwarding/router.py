@@ -63,7 +63,7 @@ class Router:
         availability, upstreams = self._availability, self._upstreams
         if Condition.ISOLATED not in availability or availability.in_contact or upstreams.current:
             return False
-        return not (availability.fault and upstreams.refused)
+        return not (upstreams.served_lately or (availability.fault and upstreams.refused))
 
     def to_rpc_error(self, error: SynodError) -> RpcError:
         """Convert the error of a unary call."""
@@ -78,12 +78,13 @@ class Router:
         while self._store.forwarding and not method.local:
             if upstreams.current:
                 return upstreams.current
-            if not availability.fault and (upstreams.searched or not method.streams):
-                break  # a stream waits for the search, because "no leader" ends it for good
+            # A stream awaits the search, because "no leader" ends it for good. So does a call whose upstream just left.
+            if not availability.fault and (upstreams.searched or not (method.streams or upstreams.served_lately)):
+                break
             if upstreams.searched:
                 if method.diagnostic or (self._has_no_leader and REQUIRE_LEADER in caller.metadata):
                     break
-                # A login is left to fail, because only then does the Go client of 3.4 try its next endpoint.
+                # A login is left to fail, because the Go client of 3.4 then repeats it on new connections.
                 if self._peers.peers() and errors.is_go_client(caller.metadata) and not (method.streams or method.open):
                     await asyncio.sleep(RETRY_PAUSE_S)
                     raise errors.RETRY_ELSEWHERE.error()

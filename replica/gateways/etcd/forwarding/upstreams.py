@@ -7,6 +7,8 @@ barrier has passed, because the replica may first need a whole snapshot. A healt
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +20,7 @@ from replica.client.errors import Importing, SynodError
 from replica.consensus.interface import ReplicaId
 from replica.gateways.store import Store
 from replica.node.config.shared import protections_of
+from replica.node.maintenance import housekeeping
 from replica.rpc import Channel, RpcError, Status
 from replica.rpc.bounds import STREAMS_MAX
 from replica.transport import Transport
@@ -53,6 +56,15 @@ class Upstreams:
         self._checked = asyncio.Event()
         self._calls: defaultdict[ReplicaId, Counter[Channel]] = defaultdict(Counter)
         self._running = False
+        self._served_at = -math.inf
+
+    @property
+    def served_lately(self) -> bool:
+        """Whether another member was seen to serve within the time after which a healthy one reports "no leader".
+
+        A replica that forwards has often had no leader of its own for longer, which says nothing about the cluster.
+        """
+        return time.monotonic() - self._served_at < housekeeping.ISOLATED_S
 
     def start(self) -> None:
         """Begin to forward, unless this replica does already."""
@@ -139,8 +151,8 @@ class Upstreams:
                 peer, answer = await check
                 if answer is Readiness.SERVING:
                     return peer
-                # Without a fault, a call can as well wait for a leader here.
-                if answer is Readiness.ELECTING and self._engine.availability.fault:
+                # If there is no fault, and the election has lasted long, a call can as well wait for a leader here.
+                if answer is Readiness.ELECTING and (self._engine.availability.fault or self.served_lately):
                     electing = peer if peer == previous or not electing else electing
                 refused |= answer is None
         finally:
@@ -161,7 +173,7 @@ class Upstreams:
             with self.channel(peer) as channel:
                 reply = await channel.unary(CHECK, request, metadata=self._peers.introduction(), timeout_s=timeout_s)
             self._answering.add(peer)
-            return peer, msgspec.msgpack.decode(reply, type=Readiness)
+            readiness = msgspec.msgpack.decode(reply, type=Readiness)
         except RpcError as error:
             if error.status not in {Status.UNIMPLEMENTED, Status.PERMISSION_DENIED}:
                 return peer, Readiness.UNAVAILABLE
@@ -169,6 +181,9 @@ class Upstreams:
             return peer, None
         except (OSError, ValueError, msgspec.DecodeError):
             return peer, Readiness.UNAVAILABLE
+        if readiness is Readiness.SERVING:
+            self._served_at = time.monotonic()
+        return peer, readiness
 
     async def _close_unused(self) -> None:
         """Close the idle channels that are not needed, or do not work. A peer may have a new address."""
