@@ -14,6 +14,7 @@ from replica.gateways.etcd.forwarding.server import ForwardingServer
 from replica.kv.layout import CorruptState
 from replica.node.availability import Condition
 from replica.node.clients import password_checks
+from replica.node.maintenance.housekeeping import ISOLATED_S
 from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import election_pb2
@@ -239,7 +240,7 @@ async def test_status_and_administration_say_what_is_wrong(problem):
 
     for other in set(cluster.nodes) - {node}:
         other.kill()
-    await asyncio.sleep(1)
+    await asyncio.sleep(ISOLATED_S + 1)
     with pytest.raises(RpcError, match="no leader"):
         await client("", "Put", key=b"k")
     began, client = SCHEDULER.now, Client(node, metadata=())

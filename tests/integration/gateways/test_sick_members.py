@@ -14,7 +14,7 @@ from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origi
 from replica.gateways.etcd.forwarding.upstreams import Upstreams
 from replica.gateways.etcd.services import StreamLogin
 from replica.kv.auth.records import Principal, Proof
-from replica.node.availability import Condition
+from replica.node.availability import Availability, Condition
 from replica.node.maintenance import housekeeping
 from replica.rpc import Channel, RpcError
 from replica.wire.etcd import rpc_pb2 as pb
@@ -55,38 +55,41 @@ async def test_a_replica_that_waits_to_join_serves_json_but_is_not_ready(tmp_pat
         assert (await http.post("/v3/maintenance/status")).json()["errors"] == [Condition.JOINING.value]
 
 
+class OutOfContact(Availability):
+    """As just after a long fault or an admission, when a replica has yet to hear from the leader."""
+
+    in_contact = property(lambda _: False, lambda *_: None)
+
+    def clear(self, condition):
+        pass
+
+
 @pytest.mark.parametrize("readiness", [Readiness.ELECTING, Readiness.UNAVAILABLE], ids=["election", "lost checks"])
 async def test_a_replica_that_has_long_forwarded_does_not_report_no_leader_at_once(tmp_path, monkeypatch, readiness):
-    """A newcomer has never had a leader of its own, and its admission begins with an election."""
-
     async def check(_, peer):
         return peer, readiness
 
     async def put():
-        request = pb.PutRequest(key=b"k").SerializeToString()
-        await channel.unary("/etcdserverpb.KV/Put", request, metadata=[REQUIRE_LEADER])
-
-    async with (
-        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
-        Channel(await start_with_newcomer(cluster)) as channel,
-    ):
-        monkeypatch.setattr(housekeeping, "ISOLATED_S", 1000)
-        await put()
-        availability, upstreams = cluster.running[2].engine.availability, cluster.running[2]._gateway._router._upstreams
-        availability.set(Condition.ISOLATED)
-        monkeypatch.setattr(Upstreams, "_check", check)
-        if readiness is Readiness.ELECTING:
-            availability.fault = ""  # as after its admission
         for _ in range(2):
             await upstreams.wait_for_check()
-        if readiness is Readiness.ELECTING:
+        async with Channel(f"127.0.0.1:{node.client_port}") as channel:
+            request = pb.PutRequest(key=b"k").SerializeToString()
+            await channel.unary("/etcdserverpb.KV/Put", request, metadata=(REQUIRE_LEADER,))
+
+    monkeypatch.setattr(housekeeping, "ISOLATED_S", 1000)
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        node = (await cluster.followers())[0]
+        node.engine.availability.__class__, upstreams = OutOfContact, node._gateway._router._upstreams
+        node.engine.availability.set(Condition.ISOLATED)
+        await eventually(lambda: upstreams.current, "an upstream")
+        monkeypatch.setattr(Upstreams, "_check", check)
+        await put()
+        assert bool(upstreams.current) == (readiness is Readiness.ELECTING)
+        monkeypatch.setattr(housekeeping, "ISOLATED_S", 0)
+        with pytest.raises(RpcError, match="no leader"):
             await put()
-        else:
-            with pytest.raises(RpcError, match="made a member"):
-                await put()
-            monkeypatch.setattr(housekeeping, "ISOLATED_S", 0)
-            with pytest.raises(RpcError, match="no leader"):
-                await put()
 
 
 @pytest.mark.heavy

@@ -78,8 +78,10 @@ class Router:
         while self._store.forwarding and not method.local:
             if upstreams.current:
                 return upstreams.current
+            # Until a replica is in contact again, it cannot authorize a call, so it is no better than a sick one.
+            is_sick = availability.fault or (upstreams.served_lately and self._store.engine.access.cut_off)
             # A stream awaits the search, because "no leader" ends it for good. So does a call whose upstream just left.
-            if not availability.fault and (upstreams.searched or not (method.streams or upstreams.served_lately)):
+            if not is_sick and (upstreams.searched or not (method.streams or upstreams.served_lately)):
                 break
             if upstreams.searched:
                 if method.diagnostic or (self._has_no_leader and REQUIRE_LEADER in caller.metadata):
@@ -89,7 +91,7 @@ class Router:
                     await asyncio.sleep(RETRY_PAUSE_S)
                     raise errors.RETRY_ELSEWHERE.error()
                 if upstreams.refused or self._clock() >= deadline:
-                    raise Unavailable(availability.fault)
+                    raise Unavailable(availability.watch_problem)
             with self._count_forwarded():
                 await upstreams.wait_for_check()
         if self._store.forwarding and self._has_no_leader and REQUIRE_LEADER in caller.metadata:

@@ -157,6 +157,8 @@ class Upstreams:
                 refused |= answer is None
         finally:
             self.refused = refused
+            if refused and self._engine.availability.fault:  # until the fault ends, nothing shows that it has no leader
+                self._served_at = time.monotonic()
             for task in checks:
                 task.cancel()
             await asyncio.gather(*checks, return_exceptions=True)
