@@ -102,10 +102,7 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     comparable = [entry for entry in comparable if not (rough and entry.rough)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
     eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain, ordered)]
-    if measured:
-        tied = [entry for entry in eligible if all(_is_noise(entry, other, ordered) for other in eligible)]
-    else:
-        tied = [entry for entry in eligible if is_close(entry, eligible[0])]
+    tied = _find_unbeaten(eligible, ordered)
     recommended = _break_tie(tied, cluster)
     faster = takewhile(lambda entry: entry is not eligible[0], comparable)
     alternatives = {entry.candidate.protocol: entry for entry in reversed(list(faster))}
@@ -122,6 +119,12 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
         alternatives=sorted(alternatives.values(), key=order),
         unconfirmed=sorted(promising.values(), key=order),
     )
+
+
+def _find_unbeaten(eligible: list[Entry], ordered: list[Entry]) -> list[Entry]:
+    if eligible[0].measurement.latencies is None:
+        return [entry for entry in eligible if is_close(entry, eligible[0])]
+    return [entry for entry in eligible if all(_is_noise(entry, other, ordered) for other in eligible)]
 
 
 def shortlist(ranking: Ranking, count: int) -> list[Entry]:
