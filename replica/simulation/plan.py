@@ -84,6 +84,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a healthy quorum must make progress while the others stay sick (`replica.simulation.lasting_faults`)."""
     slow_links: bool = False
     """Whether the cluster must commit a large value on slow links (`replica.simulation.slow_links`)."""
+    stale_messages: bool = False
+    """Whether the run ends with messages of earlier ballots (`replica.simulation.faults.stale_messages`)."""
     hints: bool = False
     """Whether connections are refused (`replica.simulation.faults.refusals`), and member changes name candidates."""
     regions: tuple[str, ...] = ()
@@ -131,6 +133,8 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """
     hints: bool = False
     """Replicas get true and false hints about who is dead, and who should lead a new epoch."""
+    stale_messages: float = 0.2
+    """Share of the plans that end with messages of earlier terms and ballots. Requires ``network`` and ``partitions``."""
 
 
 PROFILES: Final = {
@@ -214,6 +218,10 @@ def _has_slow_links(seed: int, spec: ProtocolSpec, faults: FaultProfile) -> bool
     return faults.slow_links or (by_default and random.Random(f"{seed}/slow").random() < SLOW_LINKS_SHARE)
 
 
+def _has_stale_messages(seed: int, faults: FaultProfile) -> bool:
+    return faults.network and faults.partitions and random.Random(f"{seed}/stale").random() < faults.stale_messages
+
+
 def draw_plan(
     draw: random.Random,
     seed: int,
@@ -257,6 +265,7 @@ def draw_plan(
         endurance=draw.choice(SURVIVABLE_PARTITIONS) if faults.endurance and draw.random() < 0.3 else "",
         lasting_faults=faults.endurance and faults.disks,
         slow_links=_has_slow_links(seed, spec, faults),
+        stale_messages=_has_stale_messages(seed, faults),
         hints=faults.hints,
         replicas=replicas,
     )

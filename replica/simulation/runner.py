@@ -3,7 +3,8 @@
 A run has two phases. In the *fault phase* the plan's faults are injected while clients work. Then the cluster is
 healed: links and clocks behave, every replica that may still run is started, and the clients get more work. Within
 `LIVENESS_UNITS` election timeouts all of it must complete, and all members must have applied every decision. The plan
-may then require progress under a lasting partition, while only a quorum is healthy, and on slow links.
+may then require progress under a lasting partition, while only a quorum is healthy, and on slow links, and may end
+with messages of earlier terms and ballots.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from replica.simulation.controls import Controls
 from replica.simulation.environment.timeline import Failure, Timeline
 from replica.simulation.faults.injector import FaultInjector
 from replica.simulation.faults.refusals import Refusals
+from replica.simulation.faults.stale_messages import StaleMessages
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
@@ -146,6 +148,8 @@ class Simulation(Cluster):
             self._run_until_quiescent(LIVENESS_UNITS)
         if plan.slow_links:
             self.slow_links.check(self.slow_links.draw_fault())
+        if plan.stale_messages:
+            StaleMessages(self, lambda: self._run_until_quiescent(LIVENESS_UNITS)).run()
         # Messages still in flight must not undo anything.
         world.run(world.now + plan.unit_s / 2)
         # A leader change in that time may have decided a position that some replicas have not learned yet.

@@ -93,6 +93,8 @@ def _reductions(plan: Plan) -> Iterator[Plan]:
         yield replace(plan, lasting_faults=False)
     if plan.slow_links:
         yield replace(plan, slow_links=False)
+    if plan.stale_messages:
+        yield replace(plan, stale_messages=False)
     if plan.hints:
         yield replace(plan, hints=False)
     if plan.rivals or plan.protocols or plan.spread:

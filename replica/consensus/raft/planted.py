@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.interface import NO_TICKET, GrantRead, ProtocolSpec
+from replica.consensus.interface import NO_TICKET, GrantRead, ProtocolSpec, ReplicaId
 from replica.consensus.leader.planted import FOLLOWER_READ_BUGS
 from replica.consensus.planting import bug, with_bugs
 
@@ -12,7 +12,7 @@ from .election import Election
 from .follower import Follower
 from .leases import Lease
 from .log import Log
-from .messages import LogEntry
+from .messages import LogEntry, Vote
 from .protocol import Raft
 from .reads import Reads
 from .replication import Replication
@@ -25,6 +25,7 @@ BUGS: Final[dict[str, str]] = {
     "commit beyond what matches": "a follower delivers entries of its own that the leader never had",
     "term and vote lost on restart": "a replica that restarted votes twice in a term",
     "vote counted before its sync": "a vote or entry is acknowledged, or counted by the leader, before it is durable",
+    "vote of an earlier term counted": "a late vote from a previous campaign elects a leader without a majority",
     "stale lease read after a pause": "a lease is trusted until its timer fires, however late that is",
     "votes without looking at the log": "a replica is elected that lacks what is committed",
     "append matched by index alone": "entries are appended after an entry that the leader does not have",
@@ -107,6 +108,14 @@ class EarlyLeaderMatch(Replication):
         super()._track_own_write()
         self._own_match = self._log.last
         self._advance_commit()
+
+
+@bug("vote of an earlier term counted")
+class StaleVote(Election):
+    def on_vote(self, sender: ReplicaId, message: Vote) -> None:
+        if self._state.role is Role.CAMPAIGNING and message.term < self._state.term:
+            message = Vote(self._state.term)
+        super().on_vote(sender, message)
 
 
 @bug("stale lease read after a pause")

@@ -14,9 +14,10 @@ The host's profile selects among the orderings that a real node can produce, so 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -26,6 +27,7 @@ from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
 from replica.simulation.controls import Controls
 from replica.simulation.environment.clock import Clock
 from replica.simulation.environment.disk import Disk
+from replica.simulation.environment.frames import Messages
 from replica.simulation.environment.network import Endpoint, Network
 from replica.simulation.environment.world import TraceCode, World
 from replica.simulation.invariants.base import Ledger
@@ -34,6 +36,8 @@ from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedCrash, PendingCrash, ProtocolCatalog
 from replica.simulation.server.rollback_check import start_token
 from replica.simulation.server.state import HostState, create_state
+
+SENT_FRAMES_MAX: Final = 2048
 
 
 class Host:
@@ -105,6 +109,8 @@ class Host:
         """A pending fault, which is called before this replica sends anything as a leader."""
         self.on_boundary: Callable[[Host, str], None] | None = None
         """Observes the crash points that this replica passes, while a fault waits for its trigger."""
+        self.sent_frames: deque[tuple[ReplicaId, Messages]] = deque(maxlen=SENT_FRAMES_MAX)
+        """The latest frames since the start, with their recipients, for delivery as stale messages."""
         self._timers_last = False
         self._deferred: list[tuple[ProcessInterface, Callable[..., object], tuple[Any, ...]]] = []
         self.resume_at = 0.0
@@ -173,6 +179,7 @@ class Host:
         if self.controls.sync_at_start:
             self.disk.sync()
         self._starts += 1
+        self.sent_frames.clear()  # peers drop the frames of an earlier start
         self.disk.begin_start(start_token(self._starts, rolled_back=self.rolled_back))
         self.world.count("starts")
         self.world.trace.note(self.world.now, TraceCode.START, self.replica)

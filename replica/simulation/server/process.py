@@ -399,6 +399,7 @@ class Process:
         """Send protocol messages to a peer. An empty frame is a heartbeat."""
         frame = frames.Messages(epoch, self.incarnation, self.disk.identity, self.disk.past, messages)
         host = self.host
+        host.sent_frames.append((peer, frame))
         if host.network.rate_bytes_s:
             host.network.stream(self.replica, peer, frame, sum(map(len, messages)))
         else:

@@ -13,6 +13,7 @@ CAUGHT_BY = {
     "commit beyond what matches": {"one value per slot", "decided implies durable"},
     "term and vote lost on restart": {"terms never go back", "one vote a term", "one leader a term"},
     "vote counted before its sync": {"decided implies durable"},
+    "vote of an earlier term counted": {"one leader a term", "invariants of the protocol"},
     "stale lease read after a pause": {"linearizability"},
     "votes without looking at the log": {"leader completeness", "one value per slot"},
     "append matched by index alone": {"log matching", "one value per slot"},
