@@ -47,7 +47,7 @@ def plant(root: object, bugs: frozenset[str], *packages: str | None) -> None:
     """
     if not bugs:
         return
-    components = _components(root)
+    components = _components(root, tuple(f"{package}." for package in (__package__, *packages)))
     for package in packages:
         for override in vars(importlib.import_module(f"{package}.planted")).values():
             names = vars(override).get("planted_for") if isinstance(override, type) else None
@@ -60,11 +60,11 @@ def plant(root: object, bugs: frozenset[str], *packages: str | None) -> None:
                         override.on_planted(component)
 
 
-def _components(root: object) -> list[Any]:
+def _components(root: object, prefixes: tuple[str, ...]) -> list[Any]:
     found = [root]
     for holder in found:
         for value in getattr(holder, "__dict__", {}).values():
-            ours = any(cls.__module__.startswith(f"{__package__}.") for cls in type(value).__mro__)
+            ours = any(cls.__module__.startswith(prefixes) for cls in type(value).__mro__)
             if ours and all(value is not each for each in found):
                 found.append(value)
     return found

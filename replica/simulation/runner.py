@@ -100,6 +100,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Names of the checks that were applied."""
     skipped: tuple[str, ...] = ()
     """Names of the checks that were skipped because the protocol has no invariant checker."""
+    unchecked: tuple[str, ...] = ()
+    """Names of the invariants for which the invariant checker saw nothing to check."""
+    unrecognized: tuple[str, ...] = ()
+    """Class names of the messages that the invariant checker could not read."""
     trace: Sequence[str] = ()
 
 
@@ -341,6 +345,9 @@ class Simulation(Cluster):
         }
         lasting = (LASTING_FAULTS_CHECK,) if self.plan.lasting_faults else ()
         slow = (SLOW_LINKS_CHECK,) if self.plan.slow_links else ()
+        checker = self.witness
+        unchecked = set(checker.tracked_checks) - checker.coverage.checked
+        invariants = [name for name in checker.checks if name not in unchecked]
         return Report(
             seed=self.plan.seed,
             digest=world.trace.digest(),
@@ -356,8 +363,10 @@ class Simulation(Cluster):
             faults=self.faults.count,
             recovery_units=recovery,
             counters=dict(sorted(counters.items())),
-            checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *self.witness.checks),
-            skipped=() if self.witness.checks else MultiPaxosChecker.checks,
+            checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *invariants),
+            skipped=() if checker.checks else MultiPaxosChecker.checks,
+            unchecked=tuple(name for name in checker.checks if name in unchecked),
+            unrecognized=tuple(sorted(checker.coverage.unrecognized)),
             trace=tuple(world.trace.lines),
         )
 

@@ -189,6 +189,8 @@ class Survey:
         self.counters: dict[str, int] = {}
         self.checks: tuple[str, ...] = ()
         self.skipped: tuple[str, ...] = ()
+        self.unchecked: tuple[str, ...] = ()
+        self.unrecognized: set[str] = set()
 
     def add(self, report: Report) -> None:
         """Add a run's report to the totals."""
@@ -208,7 +210,9 @@ class Survey:
         self.fewest_operations = report.operations if first else min(self.fewest_operations, report.operations)
         self.fewest_faults = report.faults if first else min(self.fewest_faults, report.faults)
         self.least_success = min(self.least_success, report.succeeded / max(1, report.operations))
-        self.checks = max(report.checks, self.checks, key=len)  # only some plans have slow links
+        self.checks = tuple(dict.fromkeys((*self.checks, *report.checks)))
+        self.unchecked = tuple(name for name in report.unchecked if name not in self.checks)
+        self.unrecognized.update(report.unrecognized)
         self.skipped = report.skipped
         for name, number in report.counters.items():
             self.counters[name] = self.counters.get(name, 0) + number
@@ -251,6 +255,12 @@ class Survey:
         lines = [runs, operations, recovery, f"checked: {', '.join(self.checks)}"]
         if self.skipped:
             lines.append(f"not checked, because the protocol has no invariant checker: {', '.join(self.skipped)}")
+        if self.unchecked:
+            lines.append(
+                f"not checked, because the invariant checker saw nothing to check: {', '.join(self.unchecked)}"
+            )
+        if self.unrecognized:
+            lines.append(f"messages that the built-in invariants do not cover: {', '.join(sorted(self.unrecognized))}")
         counters = {name: number for name, number in self.counters.items() if name not in COUNTER_ALIASES.values()}
         width = max(map(len, counters), default=0)
         lines += [f"  {name:<{width}}  {number}" for name, number in sorted(counters.items())]

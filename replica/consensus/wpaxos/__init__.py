@@ -57,8 +57,8 @@ Ownership does not carry over, so objects are claimed again on demand.
 in the object's log.
 """
 
-from replica.consensus.wpaxos.options import WPaxosOptions
-from replica.consensus.wpaxos.protocol import WPaxos
-from replica.consensus.wpaxos.specification import CAPABILITIES, PROTOCOL
+from .options import WPaxosOptions
+from .protocol import WPaxos
+from .specification import CAPABILITIES, PROTOCOL
 
 __all__ = ["CAPABILITIES", "PROTOCOL", "WPaxos", "WPaxosOptions"]

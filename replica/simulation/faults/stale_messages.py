@@ -23,8 +23,6 @@ from replica.simulation.faults.scenarios import NEW_BALLOT
 from replica.simulation.faults.triggers import Trigger
 from replica.simulation.server.host import Host
 
-STALE_MESSAGES_COUNTER: Final = "stale messages delivered"
-
 ROUNDS: Final = (False, False, True, True)
 """For each forced leader change, whether the first replica with a new ballot is isolated. The first two elections
 succeed, so that the later candidates have been sent votes before.
@@ -49,7 +47,7 @@ class StaleMessages:
         self._await_quiescence = await_quiescence
         self._draw = cluster.world.generator("stale messages")
         self._sent: dict[ReplicaId, dict[tuple[ReplicaId, Kind], list[frames.Messages]]] = defaultdict(dict)
-        """By recipient, sender and kind, the messages sent so far. Grouping keeps heartbeats from crowding out votes."""
+        """By recipient, sender and kind, the messages so far. Grouping keeps heartbeats from crowding out votes."""
         self._triggers: dict[ReplicaId, Trigger] = {}
         self._isolates_candidate = False
         self._deadline = 0.0
@@ -80,7 +78,7 @@ class StaleMessages:
             self._await_quiescence()
 
     def _depose_leader(self, members: list[Host], successor: Host | None) -> Host:
-        """Depose and return the leader. Without a single leader, isolate any member, so that others recover its work."""
+        """Depose and return the leader. Without a single leader, isolate any member while it has work in flight."""
         cluster = self._cluster
         leader = cluster.find_leader() if cluster.current_spec.capabilities.routing == "leader" else None
         if leader is not None and leader.process is not None and self._draw.random() < TRANSFER_SHARE:
@@ -130,7 +128,7 @@ class StaleMessages:
         draw.shuffle(chosen)
         self._world.trace.log(self._world.now, "--", f"fault: stale messages on {host.name}", "fault")
         for sender, frame in chosen:
-            self._world.count(STALE_MESSAGES_COUNTER)
+            self._world.count("stale messages delivered")
             process.enter(process.receive, sender, frame)
 
     def _collect(self) -> None:

@@ -12,13 +12,16 @@ class AbdChecker(InvariantChecker):
     """Checks that a timestamp identifies the same record on every replica, forever."""
 
     checks: tuple[str, ...] = ("one record per stamp",)
+    tracked_checks = checks
+    message_protocols = ("abd",)
 
     def __init__(self) -> None:
         self._records: dict[tuple[bytes, Stamp], bytes] = {}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        if isinstance(send.message, Store):
-            for kept in send.message.kept:
+        if isinstance(message := self.recognize(send.message), Store):
+            for kept in message.kept:
+                self.coverage.checked.add("one record per stamp")
                 known = self._records.setdefault((kept.key, kept.stamp), kept.record)
                 if known != kept.record:
                     raise Violation(

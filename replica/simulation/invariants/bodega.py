@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TypeGuard
 
 from replica.consensus.bodega.messages import VoteNotice
 from replica.consensus.bodega.protocol import Bodega
@@ -16,21 +17,32 @@ from replica.simulation.violation import Violation
 LEASES_CHECK = "a lease ends first at its holder"
 
 
+def _has_leases(protocol: object) -> TypeGuard[Bodega]:
+    """Return True for Bodega, and for a copy that has kept the attributes that the checker reads."""
+    holder, grantor = getattr(protocol, "holder", None), getattr(protocol, "grantor", None)
+    return hasattr(holder, "grantors") and hasattr(holder, "ballot") and hasattr(grantor, "honours")
+
+
 class BodegaChecker(N2PaxosChecker):
     """Checks that a read index covers the slots that followers could decide from notices when it was requested."""
 
     checks = (*MultiPaxosChecker.checks, LEASES_CHECK, READ_INDEX_CHECK)
+    tracked_checks = checks
+    message_protocols = ("bodega",)
 
     def vote_in(self, message: Message) -> Accepted | None:
         return message.vote if isinstance(message, VoteNotice) else None
 
     def inspect_leases(self, views: Mapping[ReplicaId, ProtocolView]) -> None:
         """Check that each valid lease is known to its grantor, unless that has lost its disk or left the epoch."""
-        replicas = {replica: view.protocol for replica, view in views.items() if isinstance(view.protocol, Bodega)}
+        replicas = {replica: view.protocol for replica, view in views.items() if _has_leases(view.protocol)}
         for replica, protocol in replicas.items():
             for grantor in protocol.holder.grantors(views[replica].now):
                 peer, ballot = replicas.get(grantor), protocol.holder.ballot
-                if peer is None or peer.grantor.honours(replica):
+                if peer is None:
+                    continue
+                self.coverage.checked.add(LEASES_CHECK)
+                if peer.grantor.honours(replica):
                     continue
                 if peer.holder.ballot.epoch == ballot.epoch and peer.holder.ballot >= ballot:
                     raise Violation(LEASES_CHECK, f"r{replica} holds a lease on {ballot} that r{grantor} has forgotten")

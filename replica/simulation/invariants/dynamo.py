@@ -19,6 +19,8 @@ class DynamoChecker(AbdChecker):
     """Checks ABD's timestamp rule, and that an acknowledged write is durable on the replica that answered."""
 
     checks = (*AbdChecker.checks, "acknowledged implies durable")
+    tracked_checks = checks
+    message_protocols = ("dynamo",)
 
     def __init__(self) -> None:
         super().__init__()
@@ -34,8 +36,8 @@ class DynamoChecker(AbdChecker):
         self._note(send)
 
     def _note(self, send: Send) -> None:
-        if isinstance(send.message, Store):
-            for kept in send.message.kept:
+        if isinstance(message := self.recognize(send.message), Store):
+            for kept in message.kept:
                 self._stored.setdefault(kept.key, {})[kept.record] = kept.stamp
 
     def answered(
@@ -49,6 +51,9 @@ class DynamoChecker(AbdChecker):
         if not isinstance(last, Put) or configuration.options.get("n", 0) not in {0, len(configuration.members)}:
             return  # a replica outside the key's preference list need not store it
         record, ledger, stored = msgspec.msgpack.encode((last.value,)), ledgers[replica], self._stored.get(last.key, {})
+        if not stored and self.coverage.unrecognized:
+            return  # without the timestamps, a superseded write would look like a lost one
+        self.coverage.checked.add("acknowledged implies durable")
         if ledger.holds(record):
             return
         # Of two writes in the same step, only the later one is stored.

@@ -23,6 +23,8 @@ class EPaxosChecker(InvariantChecker):
     """
 
     checks = ("one value per instance", "one decision per instance", "interference is seen")
+    tracked_checks = checks
+    message_protocols = ("epaxos",)
 
     def __init__(self) -> None:
         self._values: dict[InstanceId, bytes] = {}
@@ -35,9 +37,10 @@ class EPaxosChecker(InvariantChecker):
         self._ranks[configuration.epoch] = {member: rank for rank, member in enumerate(configuration.replicas)}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = send.message
+        message = self.recognize(send.message)
         if isinstance(message, PreAccept | Accept | Commit) and message.value:
             name = (message.space, message.number)
+            self.coverage.checked.add("one value per instance")
             if self._values.setdefault(name, message.value) != message.value:
                 raise Violation(
                     "one value per instance", f"r{replica} sends another value for {_format_instance(name)}"
@@ -48,6 +51,7 @@ class EPaxosChecker(InvariantChecker):
     def _decided(self, replica: ReplicaId, message: Commit, epoch: int) -> None:
         name = (message.space, message.number)
         decision = (message.noop, message.dependencies)
+        self.coverage.checked.add("one decision per instance")
         known = self._decisions.setdefault(name, decision)
         if known != decision:
             raise Violation(
@@ -60,6 +64,7 @@ class EPaxosChecker(InvariantChecker):
         content = decode_value(self._values[name])
         assert isinstance(content, Batch), "the value of an instance is a batch"
         touch = access_set_of(content.commands)
+        self.coverage.checked.add("interference is seen")
         for other, other_touch in touches.items():
             ordered = self._covers(name, other, ranks) or self._covers(other, name, ranks)
             if not ordered and touch.interferes(other_touch):

@@ -16,12 +16,19 @@ class MultiLogChecker(InvariantChecker):
     """Applies a `MultiPaxosChecker` to each log."""
 
     checks = MultiPaxosChecker.checks
+    tracked_checks = checks
+    message_protocols = ("kpaxos", "sdpaxos", "vpaxos")
 
     def __init__(self) -> None:
-        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(MultiPaxosChecker)
+        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(self._create_log_checker)
+
+    def _create_log_checker(self) -> MultiPaxosChecker:
+        checker = MultiPaxosChecker()
+        checker.coverage = self.coverage
+        return checker
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = send.message
+        message = self.recognize(send.message)
         if isinstance(message, WithinGroup | LogMessage):
             self._logs[message.log].said(replica, message.message)
 

@@ -11,7 +11,7 @@ from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised, ReadIndex
 from replica.consensus.multipaxos.options import quorums_of
 from replica.consensus.quorums import Quorums
-from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options, require_durable
+from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options
 from replica.simulation.violation import Violation
 
 _PROMISES: Final = (Promised, Prepare)
@@ -22,6 +22,8 @@ class MultiPaxosChecker(InvariantChecker):
     """Checks that a ballot proposes one value per slot, promises are kept, and decisions are durable on a quorum."""
 
     checks: tuple[str, ...] = ("one value per slot and ballot", "promises are kept", "decided implies durable")
+    tracked_checks = checks
+    message_protocols = ("multipaxos",)
 
     def __init__(self) -> None:
         self._quorums: dict[int, Quorums] = {}
@@ -46,7 +48,9 @@ class MultiPaxosChecker(InvariantChecker):
 
     def said(self, replica: ReplicaId, message: Message) -> None:
         """Check one MultiPaxos message, possibly unwrapped from another protocol's. Raises `Violation`."""
+        message = self.recognize(message)
         if isinstance(message, Accept):
+            self.coverage.checked.add("one value per slot and ballot")
             ballot = message.ballot
             if ballot.replica != replica:
                 raise Violation("one value per slot and ballot", f"r{replica} proposes at ballot {ballot}, not its own")
@@ -66,6 +70,8 @@ class MultiPaxosChecker(InvariantChecker):
         elif isinstance(message, _ANSWERS):
             ballot = message.ballot
             current = (ballot.epoch, ballot.round, ballot.replica)
+            if replica in self._promised:
+                self.coverage.checked.add("promises are kept")
             promised = self._promised.get(replica, current)
             if current < promised:
                 raise Violation(
@@ -81,4 +87,4 @@ class MultiPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
+        self._require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)

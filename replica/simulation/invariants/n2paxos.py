@@ -15,6 +15,8 @@ class N2PaxosChecker(MultiPaxosChecker):
     """Checks that a read index covers the slots that followers could decide from votes when it was requested."""
 
     checks: tuple[str, ...] = (*MultiPaxosChecker.checks, READ_INDEX_CHECK)
+    tracked_checks = checks
+    message_protocols = ("n2paxos",)
 
     def __init__(self) -> None:
         super().__init__()
@@ -24,7 +26,7 @@ class N2PaxosChecker(MultiPaxosChecker):
         """The lowest valid index, by follower, ballot, incarnation and request number."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = send.message
+        message = self.recognize(send.message)
         vote = self.vote_in(message)
         if vote is not None and vote.ballot.replica == replica:
             self._learnable[vote.ballot] = max(self._learnable.get(vote.ballot, 0), vote.first + vote.count - 1)
@@ -33,6 +35,8 @@ class N2PaxosChecker(MultiPaxosChecker):
             self._required.setdefault(request, self._learnable.get(message.ballot, 0))
         elif isinstance(message, ReadIndexReply):
             required = self._required.get((send.to[0], message.ballot, message.incarnation, message.number), 0)
+            if required:
+                self.coverage.checked.add(READ_INDEX_CHECK)
             if message.index < required:
                 raise Violation(
                     READ_INDEX_CHECK, f"r{replica} names index {message.index}, but followers can learn slot {required}"

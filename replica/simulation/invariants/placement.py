@@ -9,7 +9,7 @@ from replica.consensus.interface import Command, Configuration, ReplicaId
 from replica.consensus.placement.options import quorums_by_log
 from replica.consensus.quorums import Quorums
 from replica.consensus.vpaxos import PROTOCOL
-from replica.simulation.invariants.base import Ledger, known_options, require_durable
+from replica.simulation.invariants.base import Ledger, known_options
 from replica.simulation.invariants.multi_log import MultiLogChecker
 
 
@@ -38,4 +38,4 @@ class PlacementChecker(MultiLogChecker):
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
         quorums = self._quorums_of(configuration)[int(name.removeprefix("log "))]
-        require_durable(position, commands, configuration, ledgers, quorums.phase2)
+        self._require_durable(position, commands, configuration, ledgers, quorums.phase2)

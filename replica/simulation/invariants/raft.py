@@ -28,7 +28,7 @@ from replica.consensus.raft.messages import (
     Vote,
 )
 from replica.consensus.slots.values import encode_batch
-from replica.simulation.invariants.base import InvariantChecker, Ledger, require_durable
+from replica.simulation.invariants.base import InvariantChecker, Ledger
 from replica.simulation.violation import Violation
 
 Position: TypeAlias = tuple[int, int]
@@ -65,6 +65,8 @@ class RaftChecker(InvariantChecker):
         "acknowledged entries are kept",
         "decided implies durable",
     )
+    tracked_checks = checks
+    message_protocols = ("raft",)
 
     def __init__(self) -> None:
         self._epoch = 0
@@ -96,14 +98,16 @@ class RaftChecker(InvariantChecker):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         if not self._enter_epoch(epoch):
             return
-        message = send.message
+        message = self.recognize(send.message)
         if isinstance(message, PreVote | RequestVote):
             self._check_campaign(replica, message)
         if isinstance(message, Vote):
+            self.coverage.checked.add("one vote a term")
             self._check_vote(replica, message.term, send.to[0])
         if isinstance(message, Append | Commit | Heartbeat | SnapshotHint):
             self._check_leader(replica, message)
         if isinstance(message, IN_TERM):
+            self.coverage.checked.add("terms never go back")
             if message.term < self._terms.get(replica, 0):
                 raise Violation(
                     "terms never go back",
@@ -126,7 +130,10 @@ class RaftChecker(InvariantChecker):
         if isinstance(message, RequestVote):
             self._check_vote(replica, message.term, replica)
             self._candidates[message.term, replica] = (message.last_term, message.last_index)
-        acknowledged = self._acknowledged.get(replica, (0, 0))
+        acknowledged = self._acknowledged.get(replica)
+        if acknowledged is None or not self._candidates:  # without campaigns, a superseded entry would look lost
+            return
+        self.coverage.checked.add("acknowledged entries are kept")
         if (message.last_term, message.last_index) < acknowledged and not self._is_superseded(acknowledged):
             raise Violation(
                 "acknowledged entries are kept",
@@ -147,6 +154,7 @@ class RaftChecker(InvariantChecker):
             raise Violation("one vote a term", f"r{replica} votes for r{candidate} in term {term}, after r{known}")
 
     def _check_leader(self, replica: ReplicaId, message: Append | Commit | Heartbeat | SnapshotHint) -> None:
+        self.coverage.checked.add("one leader a term")
         known = self._leaders.setdefault(message.term, replica)
         if known != replica:
             raise Violation(
@@ -159,6 +167,7 @@ class RaftChecker(InvariantChecker):
         log[message.prev_index] = before = message.prev_term
         for index, entry in enumerate(message.entries, message.prev_index + 1):
             log[index] = entry.term
+            self.coverage.checked.add("log matching")
             known = self._entries.setdefault((entry.term, index), (entry.value, before))
             if known != (entry.value, before):
                 raise Violation(
@@ -168,6 +177,8 @@ class RaftChecker(InvariantChecker):
                 )
             before = entry.term
             term, value = self._decided.get(index, (message.term, entry.value))
+            if self._decided:
+                self.coverage.checked.add("leader completeness")
             if message.term > term and value != entry.value:
                 raise Violation(
                     "leader completeness",
@@ -184,4 +195,4 @@ class RaftChecker(InvariantChecker):
     ) -> None:
         if self._enter_epoch(configuration.epoch):
             self._decided[position] = (self._highest, encode_batch(commands))
-        require_durable(position, commands, configuration, ledgers, Majority(configuration.replicas).phase2)
+        self._require_durable(position, commands, configuration, ledgers, Majority(configuration.replicas).phase2)

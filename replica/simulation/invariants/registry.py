@@ -1,7 +1,7 @@
 """Registry that maps protocols to their invariant checkers: built in, from entry points, or from a file.
 
-A protocol that sends all the message types of a built-in one inherits its checker, because the invariants of those
-messages do not depend on the wrapper. The user can override the choice.
+A protocol that sends all the message types of a built-in one, or copies of them, inherits its checker, because the
+invariants of those messages do not depend on the wrapper. The user can override the choice.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from replica.simulation.invariants.n2paxos import N2PaxosChecker
 from replica.simulation.invariants.pigpaxos import PigPaxosChecker
 from replica.simulation.invariants.placement import PlacementChecker
 from replica.simulation.invariants.raft import RaftChecker
+from replica.simulation.invariants.recognition import find_original
 from replica.simulation.invariants.wpaxos import M2PaxosChecker, WPaxosChecker
 
 ENTRY_POINT_GROUP: Final = "synod.witnesses"
@@ -123,9 +124,13 @@ def default_checker_name(spec: ProtocolSpec) -> str:
     """Return the name of a protocol's invariant checker, found by its name or by its message types."""
     if spec.name in CHECKERS or spec.name in _installed():
         return spec.name
-    sent = set(spec.messages)
-    for name in CHECKERS:
-        messages = find_protocol(name).messages
-        if messages and sent >= set(messages):
-            return name
-    return NO_CHECKER
+    bases = [base for base in map(find_protocol, CHECKERS) if base.messages and _sends_all(spec, base)]
+    options = {each.__name__: rank for rank, each in enumerate(spec.options.__mro__)}
+    # Bodega also sends all of MultiPaxos's messages, and only the class of the options tells WPaxos from M2Paxos.
+    bases.sort(key=lambda base: (-len(base.messages), options.get(base.options.__name__, len(options))))
+    return bases[0].name if bases else NO_CHECKER
+
+
+def _sends_all(spec: ProtocolSpec, base: ProtocolSpec) -> bool:
+    kinds: tuple[type, ...] = spec.messages
+    return {find_original(kind, (base.name,)) for kind in kinds} >= set(base.messages)

@@ -13,7 +13,7 @@ from replica.consensus.quorums import Quorums
 from replica.consensus.wpaxos import PROTOCOL
 from replica.consensus.wpaxos.messages import Accept, Accepted, Prepare, Promised
 from replica.consensus.wpaxos.options import quorums_of
-from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options, require_durable
+from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options
 from replica.simulation.violation import Violation
 
 
@@ -23,6 +23,8 @@ class WPaxosChecker(InvariantChecker):
     """
 
     checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
+    tracked_checks = checks
+    message_protocols = ("wpaxos",)
 
     def __init__(self) -> None:
         self._quorums: dict[int, Quorums] = {}
@@ -41,9 +43,10 @@ class WPaxosChecker(InvariantChecker):
         return quorums.phase1(replicas) and quorums.phase2(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = send.message
+        message = self.recognize(send.message)
         if isinstance(message, Accept):
             for each in message.proposals:
+                self.coverage.checked.add("one value per slot and ballot")
                 if each.ballot.replica != replica:
                     raise Violation(
                         "one value per slot and ballot", f"r{replica} proposes at ballot {each.ballot}, not its own"
@@ -62,6 +65,8 @@ class WPaxosChecker(InvariantChecker):
                 self._promise(replica, promise.name, promise.ballot)
         elif isinstance(message, Accepted):
             for vote in message.votes:
+                if (replica, vote.name) in self._promised:
+                    self.coverage.checked.add("promises are kept")
                 promised = self._promised.get((replica, vote.name), vote.ballot)
                 if vote.ballot < promised:
                     raise Violation(
@@ -81,7 +86,7 @@ class WPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
+        self._require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
 
 
 class M2PaxosChecker(WPaxosChecker):
