@@ -60,6 +60,7 @@ class StaleMessages:
             return
         previous = None
         for isolates_candidate in ROUNDS:
+            self._collect()  # only here: messages of the round itself must not cross its cut
             self._isolates_candidate = isolates_candidate
             for host in members:
                 self._triggers[host.replica] = Trigger(NEW_BALLOT, [host])
@@ -119,7 +120,6 @@ class StaleMessages:
         """Deliver one old message of each kind from each peer. They pass a cut, as if they had already crossed it."""
         if (process := host.process) is None:
             return
-        self._collect()
         draw = self._draw
         chosen = [
             (sender, draw.choice((sent[-1], draw.choice(sent))))
