@@ -1,9 +1,16 @@
 """Every planted bug is detected by an expected check, and the same seed passes without the bug."""
 
+import re
+from importlib import import_module
+from pathlib import Path
+
 import pytest
 
-from replica.simulation.zoo import QUICK_SEEDS_MAX, SEEDS_MAX, Catch, table
+import replica.consensus
+from replica.simulation.zoo import QUICK_SEEDS_MAX, SEEDS_MAX, Catch, hunt, table
 from tests.simulation.zoo import collect
+from tests.simulation.zoo._missed import PROVOKED, SCRIPTED
+from tests.support.docs import DOCS
 
 ZOO = collect()
 
@@ -25,7 +32,29 @@ def test_a_planted_bug_is_found(name, pinned, clean_runs):
             assert specimen.run_without(failure.seed) is None, "the seed also fails without the bug"
             clean_runs.append(run)
         if failure.check in specimen.caught_by:
+            assert failure.seed < QUICK_SEEDS_MAX or name in PROVOKED or specimen != specimen.plain(3), "list it"
             break
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", [name for name in ZOO if name not in PROVOKED and ZOO[name] != ZOO[name].plain(3)])
+def test_the_default_seeds_find_a_bug_without_its_own_settings_unless_it_is_listed(name):
+    assert hunt(ZOO[name].plain(3), range(QUICK_SEEDS_MAX)).clean
+
+
+def test_the_manual_names_the_bugs_that_the_default_seeds_miss():
+    section = (DOCS / "how-to/simulate.md").read_text().partition("## How many seeds")[2].partition("\n## ")[0]
+    assert re.findall(r"^- `(.*)`$", section, re.MULTILINE) == [*sorted(SCRIPTED), *sorted(PROVOKED)]
+    assert ZOO.keys() >= PROVOKED
+    assert not ZOO.keys() & SCRIPTED
+
+
+def test_every_planted_bug_has_a_specimen_or_is_listed_as_scripted():
+    known = {name.partition(": ")[2] for name in (*ZOO, *SCRIPTED)}
+    for path in Path(replica.consensus.__file__).parent.glob("*/planted.py"):
+        for override in vars(import_module(f"replica.consensus.{path.parent.name}.planted")).values():
+            assert getattr(override, "planted_for", set()) <= known, override
 
 
 def test_every_specimen_has_a_consequence_and_expected_checks():
