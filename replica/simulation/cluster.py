@@ -29,7 +29,7 @@ from replica.simulation.environment.world import World
 from replica.simulation.faults.switches import decode_switch
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.by_epoch import EpochCheckers
-from replica.simulation.invariants.registry import create_checker, default_checker_name
+from replica.simulation.invariants.registry import create_default_checker
 from replica.simulation.oracles.base import Oracle
 from replica.simulation.oracles.convergence import ConvergenceOracle
 from replica.simulation.oracles.per_object import ObjectOracle
@@ -78,7 +78,7 @@ class Cluster:
         self.protocols = ProtocolCatalog({**further, **(others or {}), spec.name: spec})
         self.spec = spec
         self.controls = controls or Controls()
-        self.witness = witness or create_checker(default_checker_name(spec))
+        self.witness = witness or create_default_checker(spec)
         self.history: list[ClientOperation] = []
         self.healed = False
         self.draw: random.Random = self.world.generator("operator")

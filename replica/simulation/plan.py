@@ -86,6 +86,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the cluster must commit a large value on slow links (`replica.simulation.slow_links`)."""
     stale_messages: bool = False
     """Whether the run ends with messages of earlier ballots (`replica.simulation.faults.stale_messages`)."""
+    transfers: bool = True
+    """Whether that phase may depose a leader by a leadership transfer, and not only by a partition."""
     hints: bool = False
     """Whether connections are refused (`replica.simulation.faults.refusals`), and member changes name candidates."""
     regions: tuple[str, ...] = ()
@@ -134,7 +136,7 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     hints: bool = False
     """Replicas get true and false hints about who is dead, and who should lead a new epoch."""
     stale_messages: float = 0.2
-    """Share of the plans that end with messages of earlier terms and ballots. Requires ``network`` and ``partitions``."""
+    """Share of the plans that end with messages of earlier ballots. Requires ``network`` and ``partitions``."""
 
 
 PROFILES: Final = {
@@ -266,6 +268,7 @@ def draw_plan(
         lasting_faults=faults.endurance and faults.disks,
         slow_links=_has_slow_links(seed, spec, faults),
         stale_messages=_has_stale_messages(seed, faults),
+        transfers=faults.changes,
         hints=faults.hints,
         replicas=replicas,
     )

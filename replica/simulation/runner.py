@@ -27,6 +27,7 @@ from replica.simulation.faults.injector import FaultInjector
 from replica.simulation.faults.refusals import Refusals
 from replica.simulation.faults.stale_messages import StaleMessages
 from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.coverage import coverage_of, explain_unchecked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
 from replica.simulation.lasting_faults import LASTING_FAULTS_CHECK, LastingFaults
@@ -100,8 +101,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Names of the checks that were applied."""
     skipped: tuple[str, ...] = ()
     """Names of the checks that were skipped because the protocol has no invariant checker."""
-    unchecked: tuple[str, ...] = ()
-    """Names of the invariants for which the invariant checker saw nothing to check."""
+    unchecked: Mapping[str, str] = {}
+    """The invariants that the invariant checker did not check, or only in part, each with the reason."""
     unrecognized: tuple[str, ...] = ()
     """Class names of the messages that the invariant checker could not read."""
     trace: Sequence[str] = ()
@@ -346,7 +347,7 @@ class Simulation(Cluster):
         lasting = (LASTING_FAULTS_CHECK,) if self.plan.lasting_faults else ()
         slow = (SLOW_LINKS_CHECK,) if self.plan.slow_links else ()
         checker = self.witness
-        unchecked = set(checker.tracked_checks) - checker.coverage.checked
+        unchecked = {name: reason for name in checker.checks if (reason := explain_unchecked(checker, name))}
         invariants = [name for name in checker.checks if name not in unchecked]
         return Report(
             seed=self.plan.seed,
@@ -365,8 +366,8 @@ class Simulation(Cluster):
             counters=dict(sorted(counters.items())),
             checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *invariants),
             skipped=() if checker.checks else MultiPaxosChecker.checks,
-            unchecked=tuple(name for name in checker.checks if name in unchecked),
-            unrecognized=tuple(sorted(checker.coverage.unrecognized)),
+            unchecked=unchecked,
+            unrecognized=tuple(sorted(coverage_of(checker).unrecognized)),
             trace=tuple(world.trace.lines),
         )
 

@@ -10,6 +10,7 @@ import msgspec
 from replica.consensus.interface import Capabilities
 from replica.simulation._compat import COUNTER_ALIASES
 from replica.simulation.faults.switches import SWITCHABLE
+from replica.simulation.invariants.coverage import NOT_EVALUATED
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
 from replica.text.plurals import counted
@@ -189,7 +190,7 @@ class Survey:
         self.counters: dict[str, int] = {}
         self.checks: tuple[str, ...] = ()
         self.skipped: tuple[str, ...] = ()
-        self.unchecked: tuple[str, ...] = ()
+        self.unchecked: dict[str, str] = {}
         self.unrecognized: set[str] = set()
 
     def add(self, report: Report) -> None:
@@ -210,8 +211,11 @@ class Survey:
         self.fewest_operations = report.operations if first else min(self.fewest_operations, report.operations)
         self.fewest_faults = report.faults if first else min(self.fewest_faults, report.faults)
         self.least_success = min(self.least_success, report.succeeded / max(1, report.operations))
-        self.checks = tuple(dict.fromkeys((*self.checks, *report.checks)))
-        self.unchecked = tuple(name for name in report.unchecked if name not in self.checks)
+        # One run that evaluates an invariant is enough, unless another may have hidden a violation.
+        checks = dict.fromkeys((*self.checks, *report.checks))
+        reasons = {**report.unchecked, **{name: why for name, why in self.unchecked.items() if why != NOT_EVALUATED}}
+        self.unchecked = {name: why for name, why in reasons.items() if why != NOT_EVALUATED or name not in checks}
+        self.checks = tuple(name for name in checks if name not in self.unchecked)
         self.unrecognized.update(report.unrecognized)
         self.skipped = report.skipped
         for name, number in report.counters.items():
@@ -255,10 +259,9 @@ class Survey:
         lines = [runs, operations, recovery, f"checked: {', '.join(self.checks)}"]
         if self.skipped:
             lines.append(f"not checked, because the protocol has no invariant checker: {', '.join(self.skipped)}")
-        if self.unchecked:
-            lines.append(
-                f"not checked, because the invariant checker saw nothing to check: {', '.join(self.unchecked)}"
-            )
+        for reason in sorted(set(self.unchecked.values())):
+            names = ", ".join(name for name, why in self.unchecked.items() if why == reason)
+            lines.append(f"not checked, because {reason}: {names}")
         if self.unrecognized:
             lines.append(f"messages that the built-in invariants do not cover: {', '.join(sorted(self.unrecognized))}")
         counters = {name: number for name, number in self.counters.items() if name not in COUNTER_ALIASES.values()}

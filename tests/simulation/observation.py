@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from replica.consensus.interface import ProtocolSpec, ReplicaId, Send
 from replica.simulation import Report, run
-from replica.simulation.invariants.registry import create_checker, default_checker_name
+from replica.simulation.invariants.registry import create_default_checker
 from replica.simulation.survey import Survey
 
 
@@ -27,7 +27,7 @@ def survey_until(counters: Sequence[str], seeds: Iterable[int], *arguments: Any,
 
 def run_observed(seed: int, spec: ProtocolSpec, replicas: int, **settings: Any) -> tuple[Report, list[SentMessage]]:
     """Run a seed under the protocol's invariant checker. Return the report and every message, in order."""
-    checker = create_checker(default_checker_name(spec))
+    checker = create_default_checker(spec)
     check, sent = checker.sent, []
 
     def record(replica: ReplicaId, send: Send, epoch: int) -> None:

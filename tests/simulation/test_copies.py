@@ -8,16 +8,20 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from replica.consensus.interface import Configuration, Member
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.plugin_files import import_file
 from replica.simulation import SimulationFailure, plan_of, run
+from replica.simulation.invariants.coverage import UNKNOWN_QUORUMS
 from replica.simulation.invariants.raft import RaftChecker
 from replica.simulation.invariants.registry import CHECKERS, create_checker, default_checker_name
+from replica.simulation.runner import Simulation
 from replica.simulation.survey import Survey
 
 pytestmark = pytest.mark.heavy
 
 NAMES = sorted(CHECKERS.keys() - {"null"})
+DURABLE = "decided implies durable"
 
 
 def copy_package(directory, name, pattern="", replacement=""):
@@ -32,7 +36,7 @@ def copy_package(directory, name, pattern="", replacement=""):
 
 def run_briefly(spec, *, elections=False, witness=None):
     plan = replace(plan_of(0, spec, 3, "none", operations=20), chaos_s=2.0, demand=2, stale_messages=elections)
-    return run(0, spec, plan=plan, witness=witness)
+    return run(0, spec, plan=replace(plan, transfers=True), witness=witness)
 
 
 def summarize(*reports):
@@ -56,24 +60,66 @@ def test_a_copy_is_checked_like_the_original(tmp_path, name):
 def test_a_checker_claims_nothing_about_the_messages_of_another_protocol(name):
     checker = create_checker(name)
     report = run_briefly(find_protocol("caspaxos"), witness=checker)
-    assert report.unchecked == checker.checks
+    assert tuple(report.unchecked) == checker.checks
     assert not set(report.checks) & set(checker.checks)
 
 
 @pytest.mark.parametrize("edit", [(), (r"\b(Append|Vote|LogEntry)\b", r"My\1"), (r"tag=(\d+)", r"tag=100\1")])
 def test_a_bug_is_found_in_a_copy_with_other_names_or_tags(tmp_path, edit):
     package = copy_package(tmp_path, "raft", *edit)
-    assert not run_briefly(replace(package.PROTOCOL, name="mine"), elections=True).unchecked
+    assert list(run_briefly(replace(package.PROTOCOL, name="mine"), elections=True).unchecked) == [DURABLE]
     with pytest.raises(SimulationFailure, match="one leader a term"):
         run_briefly(package.planted.planted("vote of an earlier term counted"), elections=True)
 
 
-def test_a_message_with_another_field_is_reported_with_its_invariant(tmp_path):
-    package = copy_package(tmp_path, "raft", r"(?s)(class Vote\(.*?term: int\n)", r"\1    granted: bool = True\n")
-    summary = summarize(run_briefly(package.PROTOCOL, elections=True))
-    assert "saw nothing to check: one vote a term\n" in summary
-    assert summary.count("one vote a term") == 1
-    assert "do not cover: Vote\n" in summary
+@pytest.mark.parametrize(
+    ("name", "message", "invariant"),
+    [
+        ("raft", "Vote", "one vote a term"),
+        ("raft", "RequestVote", "one vote a term"),
+        ("multipaxos", "Prepare", "promises are kept"),
+    ],
+)
+def test_a_message_with_another_field_is_reported_with_its_invariant(tmp_path, name, message, invariant):
+    package = copy_package(tmp_path, name, rf"(?s)(class {message}\(.*?\n)\n\n", r"\1    extra: int = 0\n\n\n")
+    report = run_briefly(package.PROTOCOL, elections=True)
+    assert invariant not in report.checks
+    assert DURABLE in report.checks
+    readable = run_briefly(find_protocol(name), elections=True)
+    summary = summarize(readable, report, readable)
+    assert re.search(f"could not read every message: .*{invariant}", summary)
+    assert summary.count(invariant) == 1
+    assert f"do not cover: {message}\n" in summary
+
+
+def test_a_renamed_copy_may_have_other_quorums(tmp_path):
+    edit = r"(?s)import Majority(.*)Majority\((.*?)\)", r"import Flexible\1Flexible(\2, q1=3, q2=2)"
+    package = copy_package(tmp_path, "raft", *edit)
+    spec = replace(package.PROTOCOL, name="flex")
+    assert DURABLE in run(1, spec, 4, "crashes", operations=60).unchecked
+    with pytest.raises(SimulationFailure, match=DURABLE):
+        run(1, spec, 4, "crashes", operations=60, witness=RaftChecker())
+
+
+@pytest.mark.parametrize("name", ["multipaxos", "chain", "dynamo", "vpaxos", "wpaxos"])
+def test_an_inferred_checker_reads_no_quorums_from_the_options(tmp_path, name):
+    spec = replace(copy_package(tmp_path, name).PROTOCOL, name="mine")
+    assert UNKNOWN_QUORUMS in run_briefly(spec).unchecked.values()
+    members = tuple(map(Member, (1, 2, 3)))
+    configuration = Configuration(epoch=1, members=members, protocol="mine", options={"q1": "most", "fz": "none"})
+    assert Simulation(plan_of(0, spec, 3), spec, 3).witness.suffices(configuration, {1, 2})
+
+
+@pytest.mark.parametrize("name", ["raft", "pigpaxos", "m2paxos"])
+def test_a_wrapper_keeps_the_quorums_of_its_inner_protocol(name):
+    assert DURABLE in run_briefly(replace(find_protocol(name), name="mine")).checks
+
+
+@pytest.mark.parametrize("name", ["raft", "bodega", "chain", "dynamo", "mencius"])
+def test_a_subclass_may_use_any_name_for_its_own_attributes(name):
+    names = ("coverage", "recognize", "tracked_checks", "message_protocols", "_require_durable")
+    checker = type("Mine", (CHECKERS[name],), dict.fromkeys(names, 0))()
+    assert set(run_briefly(find_protocol(name), witness=checker).checks) & set(checker.checks)
 
 
 def test_an_invariant_is_checked_if_any_run_evaluated_it():

@@ -10,7 +10,8 @@ from tests.simulation import primary
 
 
 def calm_plan(spec):
-    return replace(plan_of(0, spec, 3, "none", operations=10), chaos_s=1.0, demand=2, stale_messages=True)
+    plan = plan_of(0, spec, 3, "none", operations=10)
+    return replace(plan, chaos_s=1.0, demand=2, stale_messages=True, transfers=True)
 
 
 @pytest.mark.heavy
@@ -32,3 +33,10 @@ def test_the_phase_changes_nothing_that_comes_before_it():
     trace = run(0, RAFT, plan=plan, readable=True).trace
     first = next(index for index, line in enumerate(trace) if "fault: " in line)
     assert run(0, RAFT, plan=replace(plan, stale_messages=False), readable=True).trace[:first] == trace[:first]
+
+
+@pytest.mark.heavy
+def test_a_profile_without_changes_transfers_no_leadership():
+    report = run(5, RAFT, 3, "network", operations=20, readable=True)
+    assert report.counters["new ballots met by stale messages"]
+    assert not [line for line in report.trace if "fault: yield" in line]

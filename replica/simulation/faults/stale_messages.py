@@ -32,7 +32,7 @@ ELECTION_UNITS: Final = 1.5
 """Election timeouts that the connected replicas get to elect a leader."""
 
 TRANSFER_SHARE: Final = 0.75
-"""Share of the rounds in which the leader is asked to yield to its predecessor. In the others it is isolated."""
+"""Share of the rounds in which the leader yields to its predecessor, if the plan allows. Otherwise it is isolated."""
 
 Kind: TypeAlias = tuple[type, ...]
 """The type of a message, followed by the types of the messages that it wraps."""
@@ -82,7 +82,8 @@ class StaleMessages:
         """Depose and return the leader. Without a single leader, isolate any member while it has work in flight."""
         cluster = self._cluster
         leader = cluster.find_leader() if cluster.current_spec.capabilities.routing == "leader" else None
-        if leader is not None and leader.process is not None and self._draw.random() < TRANSFER_SHARE:
+        share = TRANSFER_SHARE if cluster.plan.transfers else 0.0
+        if leader is not None and leader.process is not None and self._draw.random() < share:
             self._world.trace.log(self._world.now, "--", f"fault: yield on {leader.name}", "fault")
             named = None if successor is None or successor is leader else successor.replica
             leader.process.enter(leader.process.yield_leadership, named)

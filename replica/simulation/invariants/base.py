@@ -9,23 +9,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any, NamedTuple
 
-from msgspec.structs import asdict
-
-from replica.consensus.interface import (
-    Command,
-    Configuration,
-    Message,
-    Protocol,
-    ProtocolSpec,
-    ReplicaId,
-    Send,
-    parse_options,
-)
-from replica.simulation.invariants.recognition import find_original
+from replica.consensus.interface import Command, Configuration, Protocol, ProtocolSpec, ReplicaId, Send, parse_options
+from replica.consensus.quorums import Majority, Quorums
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, tracked
 from replica.simulation.violation import Violation
 
 
@@ -61,52 +49,11 @@ class ProtocolView(NamedTuple):
     now: float
 
 
-@dataclass
-class Coverage:
-    """What an invariant checker has seen in a run."""
-
-    checked: set[str] = field(default_factory=set)
-    """The invariants that it has evaluated at least once."""
-    unrecognized: set[str] = field(default_factory=set)
-    """The class names of the messages that it could not read."""
-
-
 class InvariantChecker:
     """Checks nothing by itself. Subclasses override the hooks and raise `Violation`."""
 
     checks: tuple[str, ...] = ()
     """Names of the invariants that are checked."""
-    tracked_checks: tuple[str, ...] = ()
-    """Those of `checks` that are reported as checked only once the checker has added them to `Coverage.checked`."""
-    message_protocols: tuple[str, ...] = ()
-    """The built-in protocols whose messages `recognize` knows."""
-
-    @cached_property
-    def coverage(self) -> Coverage:
-        """What this checker has seen so far. A checker shares it with those that it delegates to."""
-        return Coverage()
-
-    def recognize(self, message: Message) -> Message:
-        """Convert a copy of a built-in message to the original class. Return any other message unchanged."""
-        kind: type = type(message)
-        original = find_original(kind, self.message_protocols)
-        if original is None:
-            self.coverage.unrecognized.add(kind.__name__)
-            return message
-        return message if issubclass(kind, original) else original(**asdict(message))
-
-    def _require_durable(
-        self,
-        position: int,
-        commands: tuple[Command, ...],
-        configuration: Configuration,
-        ledgers: Mapping[ReplicaId, Ledger],
-        suffices: Callable[[AbstractSet[ReplicaId]], bool],
-    ) -> None:
-        """Call `require_durable`, and record the check."""
-        if commands:
-            self.coverage.checked.add("decided implies durable")
-        require_durable(position, commands, configuration, ledgers, suffices)
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
         """Return True if these members, connected to each other, can elect a leader and decide without the others."""
@@ -184,11 +131,26 @@ def require_durable(
             )
 
 
+def check_durable(
+    checker: InvariantChecker,
+    position: int,
+    commands: tuple[Command, ...],
+    configuration: Configuration,
+    ledgers: Mapping[ReplicaId, Ledger],
+    *,
+    quorums_of: Callable[[Configuration], Quorums] = lambda configuration: Majority(configuration.replicas),
+) -> None:
+    """Require durability on a phase-2 quorum and record the check, if the checker knows the protocol's quorums."""
+    if commands and coverage_of(checker).knows_quorums:
+        mark_checked(checker, "decided implies durable")
+        require_durable(position, commands, configuration, ledgers, quorums_of(configuration).phase2)
+
+
+@tracked()
 class SingleReplicaChecker(InvariantChecker):
     """Checks that a single replica delivers only durable commands."""
 
     checks = ("decided implies durable",)
-    tracked_checks = checks
 
     def decided(
         self,
@@ -198,6 +160,6 @@ class SingleReplicaChecker(InvariantChecker):
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
         for command in commands:
-            self.coverage.checked.add("decided implies durable")
+            mark_checked(self, "decided implies durable")
             if not any(ledgers[replica].holds(command.payload) for replica in configuration.replicas):
                 raise Violation("decided implies durable", f"position {position} is delivered but not durable")

@@ -10,6 +10,7 @@ from replica.consensus.bodega.protocol import Bodega
 from replica.consensus.interface import Message, ReplicaId
 from replica.consensus.multipaxos.messages import Accepted
 from replica.simulation.invariants.base import ProtocolView
+from replica.simulation.invariants.coverage import mark_checked, tracked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.n2paxos import READ_INDEX_CHECK, N2PaxosChecker
 from replica.simulation.violation import Violation
@@ -23,12 +24,11 @@ def _has_leases(protocol: object) -> TypeGuard[Bodega]:
     return hasattr(holder, "grantors") and hasattr(holder, "ballot") and hasattr(grantor, "honours")
 
 
+@tracked("bodega", without_messages=(LEASES_CHECK,))
 class BodegaChecker(N2PaxosChecker):
     """Checks that a read index covers the slots that followers could decide from notices when it was requested."""
 
     checks = (*MultiPaxosChecker.checks, LEASES_CHECK, READ_INDEX_CHECK)
-    tracked_checks = checks
-    message_protocols = ("bodega",)
 
     def vote_in(self, message: Message) -> Accepted | None:
         return message.vote if isinstance(message, VoteNotice) else None
@@ -41,7 +41,7 @@ class BodegaChecker(N2PaxosChecker):
                 peer, ballot = replicas.get(grantor), protocol.holder.ballot
                 if peer is None:
                     continue
-                self.coverage.checked.add(LEASES_CHECK)
+                mark_checked(self, LEASES_CHECK)
                 if peer.grantor.honours(replica):
                     continue
                 if peer.holder.ballot.epoch == ballot.epoch and peer.holder.ballot >= ballot:

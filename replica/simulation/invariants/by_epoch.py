@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 
 from replica.consensus.interface import Command, Configuration, ProtocolSpec, ReplicaId, Send
 from replica.simulation.invariants.base import InvariantChecker, Ledger, ProtocolView
-from replica.simulation.invariants.registry import create_checker, default_checker_name
+from replica.simulation.invariants.registry import create_default_checker
 
 
 class EpochCheckers(InvariantChecker):
@@ -30,7 +30,7 @@ class EpochCheckers(InvariantChecker):
         return self._by_epoch.get(configuration.epoch) or self._create(configuration)
 
     def _create(self, configuration: Configuration) -> InvariantChecker:
-        return create_checker(default_checker_name(self._find_protocol(configuration.protocol)))
+        return create_default_checker(self._find_protocol(configuration.protocol))
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
         return self._checker_of(configuration).suffices(configuration, replicas)

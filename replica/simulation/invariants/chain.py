@@ -6,23 +6,23 @@ from collections.abc import Mapping
 
 from replica.consensus.chain.messages import MasterMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
-from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable
+from replica.simulation.invariants.coverage import recognize, share_coverage, tracked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
+@tracked("chain")
 class ChainChecker(InvariantChecker):
     """Checks that decisions are durable on a majority, and checks the master as an instance of MultiPaxos."""
 
     checks = MultiPaxosChecker.checks
-    tracked_checks = checks
-    message_protocols = ("chain",)
 
     def __init__(self) -> None:
         self._master = MultiPaxosChecker()
-        self._master.coverage = self.coverage
+        share_coverage(self, self._master)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        if isinstance(message := self.recognize(send.message), MasterMessage):
+        if isinstance(message := recognize(self, send.message), MasterMessage):
             self._master.said(replica, message.message)
 
     def decided(
@@ -32,5 +32,4 @@ class ChainChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        half = len(configuration.members) // 2
-        self._require_durable(position, commands, configuration, ledgers, lambda holders: len(holders) > half)
+        check_durable(self, position, commands, configuration, ledgers)

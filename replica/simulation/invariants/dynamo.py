@@ -12,15 +12,15 @@ from replica.kv.batches import unpack
 from replica.kv.operations import Put
 from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import Ledger
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 
+@tracked("dynamo")
 class DynamoChecker(AbdChecker):
     """Checks ABD's timestamp rule, and that an acknowledged write is durable on the replica that answered."""
 
     checks = (*AbdChecker.checks, "acknowledged implies durable")
-    tracked_checks = checks
-    message_protocols = ("dynamo",)
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class DynamoChecker(AbdChecker):
         self._note(send)
 
     def _note(self, send: Send) -> None:
-        if isinstance(message := self.recognize(send.message), Store):
+        if isinstance(message := recognize(self, send.message), Store):
             for kept in message.kept:
                 self._stored.setdefault(kept.key, {})[kept.record] = kept.stamp
 
@@ -47,13 +47,15 @@ class DynamoChecker(AbdChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
+        if not coverage_of(self).knows_quorums:
+            return
+        if coverage_of(self).unrecognized:
+            return  # without all the timestamps, a superseded write would look like a lost one
         last = unpack(command.payload).operations[-1]
         if not isinstance(last, Put) or configuration.options.get("n", 0) not in {0, len(configuration.members)}:
             return  # a replica outside the key's preference list need not store it
         record, ledger, stored = msgspec.msgpack.encode((last.value,)), ledgers[replica], self._stored.get(last.key, {})
-        if not stored and self.coverage.unrecognized:
-            return  # without the timestamps, a superseded write would look like a lost one
-        self.coverage.checked.add("acknowledged implies durable")
+        mark_checked(self, "acknowledged implies durable")
         if ledger.holds(record):
             return
         # Of two writes in the same step, only the later one is stored.

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+import msgspec
+
 from replica.consensus.epaxos.interference import AccessSet, access_set_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, InstanceId, PreAccept
 from replica.consensus.interface import Configuration, ReplicaId, Send
 from replica.consensus.slots.values import Batch, decode_value
 from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 Decision: TypeAlias = tuple[bool, Dependencies]
 """Whether the instance is a no-op, and its dependencies."""
 
 
+@tracked("epaxos")
 class EPaxosChecker(InvariantChecker):
     """Checks that an instance has one value and one decision, and that of two interfering instances one depends on the
     other.
@@ -23,8 +27,6 @@ class EPaxosChecker(InvariantChecker):
     """
 
     checks = ("one value per instance", "one decision per instance", "interference is seen")
-    tracked_checks = checks
-    message_protocols = ("epaxos",)
 
     def __init__(self) -> None:
         self._values: dict[InstanceId, bytes] = {}
@@ -37,10 +39,10 @@ class EPaxosChecker(InvariantChecker):
         self._ranks[configuration.epoch] = {member: rank for rank, member in enumerate(configuration.replicas)}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = self.recognize(send.message)
+        message = recognize(self, send.message)
         if isinstance(message, PreAccept | Accept | Commit) and message.value:
             name = (message.space, message.number)
-            self.coverage.checked.add("one value per instance")
+            mark_checked(self, "one value per instance")
             if self._values.setdefault(name, message.value) != message.value:
                 raise Violation(
                     "one value per instance", f"r{replica} sends another value for {_format_instance(name)}"
@@ -51,7 +53,7 @@ class EPaxosChecker(InvariantChecker):
     def _decided(self, replica: ReplicaId, message: Commit, epoch: int) -> None:
         name = (message.space, message.number)
         decision = (message.noop, message.dependencies)
-        self.coverage.checked.add("one decision per instance")
+        mark_checked(self, "one decision per instance")
         known = self._decisions.setdefault(name, decision)
         if known != decision:
             raise Violation(
@@ -61,10 +63,14 @@ class EPaxosChecker(InvariantChecker):
         ranks = self._ranks.get(epoch) or {rank + 1: rank for rank in range(len(message.dependencies))}
         if message.noop or name in touches or name not in self._values:
             return
-        content = decode_value(self._values[name])
+        try:
+            content = decode_value(self._values[name])
+        except msgspec.DecodeError:  # a copy may encode its values in another way
+            coverage_of(self).unrecognized.add(type(message).__name__)
+            return
         assert isinstance(content, Batch), "the value of an instance is a batch"
         touch = access_set_of(content.commands)
-        self.coverage.checked.add("interference is seen")
+        mark_checked(self, "interference is seen")
         for other, other_touch in touches.items():
             ordered = self._covers(name, other, ranks) or self._covers(other, name, ranks)
             if not ordered and touch.interferes(other_touch):

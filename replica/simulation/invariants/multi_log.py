@@ -9,26 +9,27 @@ from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.logs.messages import LogMessage as WithinGroup
 from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.coverage import recognize, share_coverage, tracked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
+def _create_log_checker(parent: InvariantChecker) -> MultiPaxosChecker:
+    checker = MultiPaxosChecker()
+    share_coverage(parent, checker)
+    return checker
+
+
+@tracked("kpaxos", "sdpaxos", "vpaxos")
 class MultiLogChecker(InvariantChecker):
     """Applies a `MultiPaxosChecker` to each log."""
 
     checks = MultiPaxosChecker.checks
-    tracked_checks = checks
-    message_protocols = ("kpaxos", "sdpaxos", "vpaxos")
 
     def __init__(self) -> None:
-        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(self._create_log_checker)
-
-    def _create_log_checker(self) -> MultiPaxosChecker:
-        checker = MultiPaxosChecker()
-        checker.coverage = self.coverage
-        return checker
+        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(lambda: _create_log_checker(self))
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = self.recognize(send.message)
+        message = recognize(self, send.message)
         if isinstance(message, WithinGroup | LogMessage):
             self._logs[message.log].said(replica, message.message)
 

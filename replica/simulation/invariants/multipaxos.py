@@ -11,19 +11,19 @@ from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised, ReadIndex
 from replica.consensus.multipaxos.options import quorums_of
 from replica.consensus.quorums import Quorums
-from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, known_options
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 _PROMISES: Final = (Promised, Prepare)
 _ANSWERS: Final = (Accepted, HeartbeatAck, ReadIndex)
 
 
+@tracked("multipaxos")
 class MultiPaxosChecker(InvariantChecker):
     """Checks that a ballot proposes one value per slot, promises are kept, and decisions are durable on a quorum."""
 
     checks: tuple[str, ...] = ("one value per slot and ballot", "promises are kept", "decided implies durable")
-    tracked_checks = checks
-    message_protocols = ("multipaxos",)
 
     def __init__(self) -> None:
         self._quorums: dict[int, Quorums] = {}
@@ -40,6 +40,8 @@ class MultiPaxosChecker(InvariantChecker):
         return quorums
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
+        if not coverage_of(self).knows_quorums:
+            return super().suffices(configuration, replicas)
         quorums = self._quorums_of(configuration)
         return quorums.phase1(replicas) and quorums.phase2(replicas)
 
@@ -48,9 +50,9 @@ class MultiPaxosChecker(InvariantChecker):
 
     def said(self, replica: ReplicaId, message: Message) -> None:
         """Check one MultiPaxos message, possibly unwrapped from another protocol's. Raises `Violation`."""
-        message = self.recognize(message)
+        message = recognize(self, message)
         if isinstance(message, Accept):
-            self.coverage.checked.add("one value per slot and ballot")
+            mark_checked(self, "one value per slot and ballot")
             ballot = message.ballot
             if ballot.replica != replica:
                 raise Violation("one value per slot and ballot", f"r{replica} proposes at ballot {ballot}, not its own")
@@ -71,7 +73,7 @@ class MultiPaxosChecker(InvariantChecker):
             ballot = message.ballot
             current = (ballot.epoch, ballot.round, ballot.replica)
             if replica in self._promised:
-                self.coverage.checked.add("promises are kept")
+                mark_checked(self, "promises are kept")
             promised = self._promised.get(replica, current)
             if current < promised:
                 raise Violation(
@@ -87,4 +89,4 @@ class MultiPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        self._require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
+        check_durable(self, position, commands, configuration, ledgers, quorums_of=self._quorums_of)

@@ -5,18 +5,18 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Message, ReplicaId, Send
 from replica.consensus.multipaxos.messages import Accepted, ReadIndex, ReadIndexReply
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.violation import Violation
 
 READ_INDEX_CHECK = "a read index covers what followers can learn"
 
 
+@tracked("n2paxos")
 class N2PaxosChecker(MultiPaxosChecker):
     """Checks that a read index covers the slots that followers could decide from votes when it was requested."""
 
     checks: tuple[str, ...] = (*MultiPaxosChecker.checks, READ_INDEX_CHECK)
-    tracked_checks = checks
-    message_protocols = ("n2paxos",)
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,17 +26,17 @@ class N2PaxosChecker(MultiPaxosChecker):
         """The lowest valid index, by follower, ballot, incarnation and request number."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = self.recognize(send.message)
+        message = recognize(self, send.message)
         vote = self.vote_in(message)
         if vote is not None and vote.ballot.replica == replica:
             self._learnable[vote.ballot] = max(self._learnable.get(vote.ballot, 0), vote.first + vote.count - 1)
-        elif isinstance(message, ReadIndex):
+        elif isinstance(message, ReadIndex) and not coverage_of(self).unrecognized:  # it may repeat a hidden request
             request = (replica, message.ballot, message.incarnation, message.number)
             self._required.setdefault(request, self._learnable.get(message.ballot, 0))
         elif isinstance(message, ReadIndexReply):
             required = self._required.get((send.to[0], message.ballot, message.incarnation, message.number), 0)
             if required:
-                self.coverage.checked.add(READ_INDEX_CHECK)
+                mark_checked(self, READ_INDEX_CHECK)
             if message.index < required:
                 raise Violation(
                     READ_INDEX_CHECK, f"r{replica} names index {message.index}, but followers can learn slot {required}"

@@ -9,7 +9,8 @@ from replica.consensus.interface import Command, Configuration, ReplicaId
 from replica.consensus.placement.options import quorums_by_log
 from replica.consensus.quorums import Quorums
 from replica.consensus.vpaxos import PROTOCOL
-from replica.simulation.invariants.base import Ledger, known_options
+from replica.simulation.invariants.base import Ledger, check_durable, known_options
+from replica.simulation.invariants.coverage import coverage_of
 from replica.simulation.invariants.multi_log import MultiLogChecker
 
 
@@ -27,6 +28,8 @@ class PlacementChecker(MultiLogChecker):
         return self._quorums[configuration.epoch]
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
+        if not coverage_of(self).knows_quorums:
+            return super().suffices(configuration, replicas)
         return all(each.phase1(replicas) and each.phase2(replicas) for each in self._quorums_of(configuration))
 
     def decided_in(
@@ -37,5 +40,7 @@ class PlacementChecker(MultiLogChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        quorums = self._quorums_of(configuration)[int(name.removeprefix("log "))]
-        self._require_durable(position, commands, configuration, ledgers, quorums.phase2)
+        def quorums_of(configuration: Configuration) -> Quorums:
+            return self._quorums_of(configuration)[int(name.removeprefix("log "))]
+
+        check_durable(self, position, commands, configuration, ledgers, quorums_of=quorums_of)

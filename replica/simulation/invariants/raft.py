@@ -28,7 +28,8 @@ from replica.consensus.raft.messages import (
     Vote,
 )
 from replica.consensus.slots.values import encode_batch
-from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 Position: TypeAlias = tuple[int, int]
@@ -53,6 +54,7 @@ IN_TERM: Final = (
 """Messages that carry their sender's current term. A PreVote names a term that has not started yet."""
 
 
+@tracked("raft")
 class RaftChecker(InvariantChecker):
     """Checks election safety, monotonic terms, log matching, leader completeness and durability on a majority."""
 
@@ -65,8 +67,6 @@ class RaftChecker(InvariantChecker):
         "acknowledged entries are kept",
         "decided implies durable",
     )
-    tracked_checks = checks
-    message_protocols = ("raft",)
 
     def __init__(self) -> None:
         self._epoch = 0
@@ -98,16 +98,16 @@ class RaftChecker(InvariantChecker):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         if not self._enter_epoch(epoch):
             return
-        message = self.recognize(send.message)
+        message = recognize(self, send.message)
         if isinstance(message, PreVote | RequestVote):
             self._check_campaign(replica, message)
         if isinstance(message, Vote):
-            self.coverage.checked.add("one vote a term")
+            mark_checked(self, "one vote a term")
             self._check_vote(replica, message.term, send.to[0])
         if isinstance(message, Append | Commit | Heartbeat | SnapshotHint):
             self._check_leader(replica, message)
         if isinstance(message, IN_TERM):
-            self.coverage.checked.add("terms never go back")
+            mark_checked(self, "terms never go back")
             if message.term < self._terms.get(replica, 0):
                 raise Violation(
                     "terms never go back",
@@ -131,9 +131,9 @@ class RaftChecker(InvariantChecker):
             self._check_vote(replica, message.term, replica)
             self._candidates[message.term, replica] = (message.last_term, message.last_index)
         acknowledged = self._acknowledged.get(replica)
-        if acknowledged is None or not self._candidates:  # without campaigns, a superseded entry would look lost
+        if acknowledged is None or coverage_of(self).unrecognized:  # a hidden election may have superseded the entry
             return
-        self.coverage.checked.add("acknowledged entries are kept")
+        mark_checked(self, "acknowledged entries are kept")
         if (message.last_term, message.last_index) < acknowledged and not self._is_superseded(acknowledged):
             raise Violation(
                 "acknowledged entries are kept",
@@ -154,7 +154,7 @@ class RaftChecker(InvariantChecker):
             raise Violation("one vote a term", f"r{replica} votes for r{candidate} in term {term}, after r{known}")
 
     def _check_leader(self, replica: ReplicaId, message: Append | Commit | Heartbeat | SnapshotHint) -> None:
-        self.coverage.checked.add("one leader a term")
+        mark_checked(self, "one leader a term")
         known = self._leaders.setdefault(message.term, replica)
         if known != replica:
             raise Violation(
@@ -167,7 +167,7 @@ class RaftChecker(InvariantChecker):
         log[message.prev_index] = before = message.prev_term
         for index, entry in enumerate(message.entries, message.prev_index + 1):
             log[index] = entry.term
-            self.coverage.checked.add("log matching")
+            mark_checked(self, "log matching")
             known = self._entries.setdefault((entry.term, index), (entry.value, before))
             if known != (entry.value, before):
                 raise Violation(
@@ -178,7 +178,7 @@ class RaftChecker(InvariantChecker):
             before = entry.term
             term, value = self._decided.get(index, (message.term, entry.value))
             if self._decided:
-                self.coverage.checked.add("leader completeness")
+                mark_checked(self, "leader completeness")
             if message.term > term and value != entry.value:
                 raise Violation(
                     "leader completeness",
@@ -193,6 +193,10 @@ class RaftChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        if self._enter_epoch(configuration.epoch):
-            self._decided[position] = (self._highest, encode_batch(commands))
-        self._require_durable(position, commands, configuration, ledgers, Majority(configuration.replicas).phase2)
+        # A hidden message may have had a higher term, and a copy may encode its entries in another way.
+        if self._enter_epoch(configuration.epoch) and not coverage_of(self).unrecognized:
+            value = encode_batch(commands)
+            entries = (self._entries.get((log.get(position, 0), position)) for log in self._logs.values())
+            if any(entry and entry[0] == value for entry in entries):
+                self._decided[position] = (self._highest, value)
+        check_durable(self, position, commands, configuration, ledgers)

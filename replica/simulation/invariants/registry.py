@@ -21,6 +21,7 @@ from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
 from replica.simulation.invariants.bodega import BodegaChecker
 from replica.simulation.invariants.chain import ChainChecker
+from replica.simulation.invariants.coverage import coverage_of
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.invariants.epaxos import EPaxosChecker
 from replica.simulation.invariants.multi_log import MultiLogChecker
@@ -129,6 +130,28 @@ def default_checker_name(spec: ProtocolSpec) -> str:
     # Bodega also sends all of MultiPaxos's messages, and only the class of the options tells WPaxos from M2Paxos.
     bases.sort(key=lambda base: (-len(base.messages), options.get(base.options.__name__, len(options))))
     return bases[0].name if bases else NO_CHECKER
+
+
+def create_default_checker(spec: ProtocolSpec) -> InvariantChecker:
+    """Create the invariant checker that a protocol gets unless the user selects one."""
+    name = default_checker_name(spec)
+    checker = create_checker(name)
+    coverage_of(checker).knows_quorums = name == spec.name or _inherits_quorums(spec, type(checker))
+    return checker
+
+
+def _inherits_quorums(spec: ProtocolSpec, checker: type[InvariantChecker]) -> bool:
+    """Return True if the first built-in protocol whose own message classes ``spec`` sends has ``checker``'s quorums.
+
+    Copied messages say nothing about quorums. Nor do those that protocols with different quorums share, as WPaxos does
+    with M2Paxos.
+    """
+    for base in map(find_protocol, CHECKERS):
+        if base.messages and set(spec.messages) >= set(base.messages):
+            inner = type(create_checker(base.name))
+            hooks = ("suffices", "decided", "decided_in", "answered")
+            return issubclass(checker, inner) and all(getattr(checker, hook) is getattr(inner, hook) for hook in hooks)
+    return False
 
 
 def _sends_all(spec: ProtocolSpec, base: ProtocolSpec) -> bool:

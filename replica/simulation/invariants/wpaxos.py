@@ -13,18 +13,18 @@ from replica.consensus.quorums import Quorums
 from replica.consensus.wpaxos import PROTOCOL
 from replica.consensus.wpaxos.messages import Accept, Accepted, Prepare, Promised
 from replica.consensus.wpaxos.options import quorums_of
-from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, known_options
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 
+@tracked("wpaxos")
 class WPaxosChecker(InvariantChecker):
     """Checks per object that a ballot proposes one value per position, promises are kept, and decisions are durable on
     a phase-2 quorum.
     """
 
     checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
-    tracked_checks = checks
-    message_protocols = ("wpaxos",)
 
     def __init__(self) -> None:
         self._quorums: dict[int, Quorums] = {}
@@ -39,14 +39,16 @@ class WPaxosChecker(InvariantChecker):
         return quorums
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
+        if not coverage_of(self).knows_quorums:
+            return super().suffices(configuration, replicas)
         quorums = self._quorums_of(configuration)
         return quorums.phase1(replicas) and quorums.phase2(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = self.recognize(send.message)
+        message = recognize(self, send.message)
         if isinstance(message, Accept):
             for each in message.proposals:
-                self.coverage.checked.add("one value per slot and ballot")
+                mark_checked(self, "one value per slot and ballot")
                 if each.ballot.replica != replica:
                     raise Violation(
                         "one value per slot and ballot", f"r{replica} proposes at ballot {each.ballot}, not its own"
@@ -66,7 +68,7 @@ class WPaxosChecker(InvariantChecker):
         elif isinstance(message, Accepted):
             for vote in message.votes:
                 if (replica, vote.name) in self._promised:
-                    self.coverage.checked.add("promises are kept")
+                    mark_checked(self, "promises are kept")
                 promised = self._promised.get((replica, vote.name), vote.ballot)
                 if vote.ballot < promised:
                     raise Violation(
@@ -86,7 +88,7 @@ class WPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        self._require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
+        check_durable(self, position, commands, configuration, ledgers, quorums_of=self._quorums_of)
 
 
 class M2PaxosChecker(WPaxosChecker):
