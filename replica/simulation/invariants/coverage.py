@@ -16,7 +16,7 @@ from replica.simulation.invariants.recognition import find_original
 
 NOT_EVALUATED: Final = "the invariant checker saw nothing to check"
 UNREADABLE: Final = "the invariant checker could not read every message"
-UNKNOWN_QUORUMS: Final = "the quorums may differ from the original's (if not, name it with --witness)"
+UNKNOWN_QUORUMS: Final = "the quorums may differ from the original's (if they do not, select its invariant checker)"
 
 _DURABILITY_CHECKS: Final = ("decided implies durable", "acknowledged implies durable")
 
