@@ -3,7 +3,8 @@
 A run has two phases. In the *fault phase* the plan's faults are injected while clients work. Then the cluster is
 healed: links and clocks behave, every replica that may still run is started, and the clients get more work. Within
 `LIVENESS_UNITS` election timeouts all of it must complete, and all members must have applied every decision. The plan
-may then require progress under a lasting partition, while only a quorum is healthy, and on slow links.
+may then require progress under a lasting partition, while only a quorum is healthy, and on slow links, and may end
+with messages of earlier terms and ballots.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ from replica.simulation.controls import Controls
 from replica.simulation.environment.timeline import Failure, Timeline
 from replica.simulation.faults.injector import FaultInjector
 from replica.simulation.faults.refusals import Refusals
+from replica.simulation.faults.stale_messages import StaleMessages
 from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.coverage import coverage_of, explain_unchecked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
 from replica.simulation.lasting_faults import LASTING_FAULTS_CHECK, LastingFaults
@@ -98,6 +101,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Names of the checks that were applied."""
     skipped: tuple[str, ...] = ()
     """Names of the checks that were skipped because the protocol has no invariant checker."""
+    unchecked: Mapping[str, str] = {}
+    """The invariants that the invariant checker did not check, or only in part, each with the reason."""
+    unrecognized: tuple[str, ...] = ()
+    """Class names of the messages that the invariant checker could not read."""
     trace: Sequence[str] = ()
 
 
@@ -146,6 +153,8 @@ class Simulation(Cluster):
             self._run_until_quiescent(LIVENESS_UNITS)
         if plan.slow_links:
             self.slow_links.check(self.slow_links.draw_fault())
+        if plan.stale_messages:
+            StaleMessages(self, lambda: self._run_until_quiescent(LIVENESS_UNITS)).run()
         # Messages still in flight must not undo anything.
         world.run(world.now + plan.unit_s / 2)
         # A leader change in that time may have decided a position that some replicas have not learned yet.
@@ -337,6 +346,9 @@ class Simulation(Cluster):
         }
         lasting = (LASTING_FAULTS_CHECK,) if self.plan.lasting_faults else ()
         slow = (SLOW_LINKS_CHECK,) if self.plan.slow_links else ()
+        checker = self.witness
+        unchecked = {name: reason for name in checker.checks if (reason := explain_unchecked(checker, name))}
+        invariants = [name for name in checker.checks if name not in unchecked]
         return Report(
             seed=self.plan.seed,
             digest=world.trace.digest(),
@@ -352,8 +364,10 @@ class Simulation(Cluster):
             faults=self.faults.count,
             recovery_units=recovery,
             counters=dict(sorted(counters.items())),
-            checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *self.witness.checks),
-            skipped=() if self.witness.checks else MultiPaxosChecker.checks,
+            checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *invariants),
+            skipped=() if checker.checks else MultiPaxosChecker.checks,
+            unchecked=unchecked,
+            unrecognized=tuple(sorted(coverage_of(checker).unrecognized)),
             trace=tuple(world.trace.lines),
         )
 

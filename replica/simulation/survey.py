@@ -10,6 +10,7 @@ import msgspec
 from replica.consensus.interface import Capabilities
 from replica.simulation._compat import COUNTER_ALIASES
 from replica.simulation.faults.switches import SWITCHABLE
+from replica.simulation.invariants.coverage import NOT_EVALUATED
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
 from replica.text.plurals import counted
@@ -189,6 +190,8 @@ class Survey:
         self.counters: dict[str, int] = {}
         self.checks: tuple[str, ...] = ()
         self.skipped: tuple[str, ...] = ()
+        self.unchecked: dict[str, str] = {}
+        self.unrecognized: set[str] = set()
 
     def add(self, report: Report) -> None:
         """Add a run's report to the totals."""
@@ -208,7 +211,12 @@ class Survey:
         self.fewest_operations = report.operations if first else min(self.fewest_operations, report.operations)
         self.fewest_faults = report.faults if first else min(self.fewest_faults, report.faults)
         self.least_success = min(self.least_success, report.succeeded / max(1, report.operations))
-        self.checks = max(report.checks, self.checks, key=len)  # only some plans have slow links
+        # One run that evaluates an invariant is enough, unless another may have hidden a violation.
+        checks = dict.fromkeys((*self.checks, *report.checks))
+        reasons = {**report.unchecked, **{name: why for name, why in self.unchecked.items() if why != NOT_EVALUATED}}
+        self.unchecked = {name: why for name, why in reasons.items() if why != NOT_EVALUATED or name not in checks}
+        self.checks = tuple(name for name in checks if name not in self.unchecked)
+        self.unrecognized.update(report.unrecognized)
         self.skipped = report.skipped
         for name, number in report.counters.items():
             self.counters[name] = self.counters.get(name, 0) + number
@@ -251,6 +259,11 @@ class Survey:
         lines = [runs, operations, recovery, f"checked: {', '.join(self.checks)}"]
         if self.skipped:
             lines.append(f"not checked, because the protocol has no invariant checker: {', '.join(self.skipped)}")
+        for reason in sorted(set(self.unchecked.values())):
+            names = ", ".join(name for name, why in self.unchecked.items() if why == reason)
+            lines.append(f"not checked, because {reason}: {names}")
+        if self.unrecognized:
+            lines.append(f"messages that the built-in invariants do not cover: {', '.join(sorted(self.unrecognized))}")
         counters = {name: number for name, number in self.counters.items() if name not in COUNTER_ALIASES.values()}
         width = max(map(len, counters), default=0)
         lines += [f"  {name:<{width}}  {number}" for name, number in sorted(counters.items())]

@@ -5,9 +5,11 @@ from __future__ import annotations
 from replica.consensus.abd.messages import Stamp, Store
 from replica.consensus.interface import ReplicaId, Send
 from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.coverage import mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
 
+@tracked("abd")
 class AbdChecker(InvariantChecker):
     """Checks that a timestamp identifies the same record on every replica, forever."""
 
@@ -17,8 +19,9 @@ class AbdChecker(InvariantChecker):
         self._records: dict[tuple[bytes, Stamp], bytes] = {}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        if isinstance(send.message, Store):
-            for kept in send.message.kept:
+        if isinstance(message := recognize(self, send.message), Store):
+            for kept in message.kept:
+                mark_checked(self, "one record per stamp")
                 known = self._records.setdefault((kept.key, kept.stamp), kept.record)
                 if known != kept.record:
                     raise Violation(

@@ -12,6 +12,8 @@ from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
 from replica.consensus.interface import Command, Configuration, Protocol, ProtocolSpec, ReplicaId, Send, parse_options
+from replica.consensus.quorums import Majority, Quorums
+from replica.simulation.invariants.coverage import coverage_of, mark_checked, tracked
 from replica.simulation.violation import Violation
 
 
@@ -129,6 +131,22 @@ def require_durable(
             )
 
 
+def check_durable(
+    checker: InvariantChecker,
+    position: int,
+    commands: tuple[Command, ...],
+    configuration: Configuration,
+    ledgers: Mapping[ReplicaId, Ledger],
+    *,
+    quorums_of: Callable[[Configuration], Quorums] = lambda configuration: Majority(configuration.replicas),
+) -> None:
+    """Require durability on a phase-2 quorum and record the check, if the checker knows the protocol's quorums."""
+    if commands and coverage_of(checker).knows_quorums:
+        mark_checked(checker, "decided implies durable")
+        require_durable(position, commands, configuration, ledgers, quorums_of(configuration).phase2)
+
+
+@tracked()
 class SingleReplicaChecker(InvariantChecker):
     """Checks that a single replica delivers only durable commands."""
 
@@ -142,5 +160,6 @@ class SingleReplicaChecker(InvariantChecker):
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
         for command in commands:
+            mark_checked(self, "decided implies durable")
             if not any(ledgers[replica].holds(command.payload) for replica in configuration.replicas):
                 raise Violation("decided implies durable", f"position {position} is delivered but not durable")

@@ -9,19 +9,27 @@ from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.logs.messages import LogMessage as WithinGroup
 from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.coverage import recognize, share_coverage, tracked
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
+def _create_log_checker(parent: InvariantChecker) -> MultiPaxosChecker:
+    checker = MultiPaxosChecker()
+    share_coverage(parent, checker)
+    return checker
+
+
+@tracked("kpaxos", "sdpaxos", "vpaxos")
 class MultiLogChecker(InvariantChecker):
     """Applies a `MultiPaxosChecker` to each log."""
 
     checks = MultiPaxosChecker.checks
 
     def __init__(self) -> None:
-        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(MultiPaxosChecker)
+        self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(lambda: _create_log_checker(self))
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        message = send.message
+        message = recognize(self, send.message)
         if isinstance(message, WithinGroup | LogMessage):
             self._logs[message.log].said(replica, message.message)
 

@@ -1,7 +1,7 @@
 """Registry that maps protocols to their invariant checkers: built in, from entry points, or from a file.
 
-A protocol that sends all the message types of a built-in one inherits its checker, because the invariants of those
-messages do not depend on the wrapper. The user can override the choice.
+A protocol that sends all the message types of a built-in one, or copies of them, inherits its checker, because the
+invariants of those messages do not depend on the wrapper. The user can override the choice.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
 from replica.simulation.invariants.bodega import BodegaChecker
 from replica.simulation.invariants.chain import ChainChecker
+from replica.simulation.invariants.coverage import coverage_of
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.invariants.epaxos import EPaxosChecker
 from replica.simulation.invariants.multi_log import MultiLogChecker
@@ -29,6 +30,7 @@ from replica.simulation.invariants.n2paxos import N2PaxosChecker
 from replica.simulation.invariants.pigpaxos import PigPaxosChecker
 from replica.simulation.invariants.placement import PlacementChecker
 from replica.simulation.invariants.raft import RaftChecker
+from replica.simulation.invariants.recognition import find_original
 from replica.simulation.invariants.wpaxos import M2PaxosChecker, WPaxosChecker
 
 ENTRY_POINT_GROUP: Final = "synod.witnesses"
@@ -123,9 +125,35 @@ def default_checker_name(spec: ProtocolSpec) -> str:
     """Return the name of a protocol's invariant checker, found by its name or by its message types."""
     if spec.name in CHECKERS or spec.name in _installed():
         return spec.name
-    sent = set(spec.messages)
-    for name in CHECKERS:
-        messages = find_protocol(name).messages
-        if messages and sent >= set(messages):
-            return name
-    return NO_CHECKER
+    bases = [base for base in map(find_protocol, CHECKERS) if base.messages and _sends_all(spec, base)]
+    options = {each.__name__: rank for rank, each in enumerate(spec.options.__mro__)}
+    # Bodega also sends all of MultiPaxos's messages, and only the class of the options tells WPaxos from M2Paxos.
+    bases.sort(key=lambda base: (-len(base.messages), options.get(base.options.__name__, len(options))))
+    return bases[0].name if bases else NO_CHECKER
+
+
+def create_default_checker(spec: ProtocolSpec) -> InvariantChecker:
+    """Create the invariant checker that a protocol gets unless the user selects one."""
+    name = default_checker_name(spec)
+    checker = create_checker(name)
+    coverage_of(checker).knows_quorums = name == spec.name or _inherits_quorums(spec, type(checker))
+    return checker
+
+
+def _inherits_quorums(spec: ProtocolSpec, checker: type[InvariantChecker]) -> bool:
+    """Return True if the first built-in protocol whose own message classes ``spec`` sends has ``checker``'s quorums.
+
+    Copied messages say nothing about quorums. Nor do those that protocols with different quorums share, as WPaxos does
+    with M2Paxos.
+    """
+    for base in map(find_protocol, CHECKERS):
+        if base.messages and set(spec.messages) >= set(base.messages):
+            inner = type(create_checker(base.name))
+            hooks = ("suffices", "decided", "decided_in", "answered")
+            return issubclass(checker, inner) and all(getattr(checker, hook) is getattr(inner, hook) for hook in hooks)
+    return False
+
+
+def _sends_all(spec: ProtocolSpec, base: ProtocolSpec) -> bool:
+    kinds: tuple[type, ...] = spec.messages
+    return {find_original(kind, (base.name,)) for kind in kinds} >= set(base.messages)
