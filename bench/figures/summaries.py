@@ -36,7 +36,7 @@ def answers(saved: Saved) -> str:
     rows = []
     for label in views["training"].labels:
         points = [point for view in views.values() for point in view.of(label)]
-        marks = sorted({point.mark for point in points} - {"checked"}) or ["consistent"]
+        marks = sorted({str(point.mark) for point in points} - {"checked"}) or ["consistent"]
         rows.append((f"`{label}`", *(column[label] for column in columns), "; ".join([*marks, *caveats(*points)])))
     return table(("protocol", *_ANSWERS, "verdict"), rows)
 
@@ -60,7 +60,7 @@ def overview(pauses: Saved, idle: Saved, organisation: Saved, mlflow: Saved) -> 
         return [median(pauses.output[event][f"{system}, etcd API"]) for system in ("multipaxos", "etcd")]
 
     stores, servers, search = ("Synod", "etcd"), ("Synod", "MLflow"), mlflow.output["cases"]["newest 100"]
-    rows = [
+    rows: list[tuple[str | float, ...]] = [
         ("pause when the leader is killed, ms", "etcd", *pause_ms("leader killed")),
         ("pause when the leader falls silent, ms", "etcd", *pause_ms("leader silent")),
         ("pause when a member is added, ms", "etcd", *pause_ms("member added")),

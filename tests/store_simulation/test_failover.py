@@ -1,7 +1,7 @@
 """Clients follow a change of leaders, and each of their writes counts once."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 
 import pytest
@@ -138,3 +138,18 @@ async def test_a_leader_whose_disk_hangs_steps_down_although_it_reaches_only_one
     leader, unreached = cluster.leader.machine, cluster.followers[0].machine
     with faults.partition([leader], [unreached]), faults.delay_syncs(leader, 3600):
         await cluster.connect().put("key", "value")
+
+
+@pytest.mark.parametrize("protocol", ["mencius", "sdpaxos"])
+@pytest.mark.parametrize("cuts", [[(0, 2)], [(0, 1), (2, 3), (4, 0)]], ids=["one link", "no replica reaches all"])
+@simulated
+async def test_every_replica_of_merged_logs_applies_writes_under_a_partial_partition(protocol, cuts):
+    cluster = await start_cluster(protocol=protocol, replicas=1 + max(map(max, cuts)))
+    stores = [cluster.connect(nodes=[node], timeout_s=15) for node in cluster.nodes]
+    await asyncio.sleep(3)  # each log goes to its home
+    with ExitStack() as stack:
+        for one, other in cuts:
+            stack.enter_context(faults.partition([cluster.nodes[one].machine], [cluster.nodes[other].machine]))
+        for count, store in enumerate(stores, start=1):
+            assert (await store.add("count", 1)).value == count
+        await cluster.converge()

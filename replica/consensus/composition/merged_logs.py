@@ -33,6 +33,7 @@ from replica.consensus.planting import plant
 from replica.consensus.step import StepState
 
 from .embedding import EmbeddedProtocol
+from .indirect_learning import IndirectLearner
 
 TICK_TIMER: Final = "tick"
 
@@ -128,6 +129,7 @@ class MergedLogs(api.Protocol):
         self._homes = PreferredLeaders(context.replica, [(each,) for each in replicas], options)
         self._counters: Counter[str] = Counter()
         self._parts: list[EmbeddedProtocol] = []
+        self._learners = [IndirectLearner(self._state, options) for _ in beginning.slots]
         self._merger = self._create_merger(beginning)
         self._delivered = 0
         self._sealer = EpochSealer(self._state, options, lambda _: None)
@@ -230,6 +232,7 @@ class MergedLogs(api.Protocol):
                     for _ in self._homes.hand_over(self._parts[: self._homed], now):
                         self._counters["handed_home"] += 1
                     self._propose_seal()
+                    self._poll_followers()
                     self._tick()
                 case api.TimerFired(name):
                     handled = any(part.timer_fired(name) for part in self._parts)
@@ -256,6 +259,13 @@ class MergedLogs(api.Protocol):
         self._observe(sender, message)
         if isinstance(message, LogMessage):
             self._parts[message.log].events.append(api.Received(sender, message.message))
+            self._learners[message.log].observe(sender, message.message)
+
+    def _poll_followers(self) -> None:
+        for part, learner in zip(self._parts, self._learners, strict=True):
+            if learner.peers and (due := learner.poll(part.status())) is not None:
+                peer, request = due
+                self._state.send(peer, LogMessage(part.number, request))
 
     def _on_rare(self, event: api.Event) -> None:
         match event:

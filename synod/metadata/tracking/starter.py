@@ -8,12 +8,12 @@ import sys
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from replica.client.errors import SynodError
+from replica.client.errors import LeaseUnknown, SynodError
 from synod.metadata.attempts.creation import create_run, prepare_run
 from synod.metadata.attempts.records import NO_FENCE
 from synod.metadata.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
@@ -51,6 +51,9 @@ class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
     step: int | None = None
     reopen: bool = False
     """Without `attempt`: the run to resume, the step at which it continues, and whether it may be complete."""
+
+
+LEASE_RETRIES: Final = 3
 
 
 class RunStarter:
@@ -142,7 +145,7 @@ class RunStarter:
             header = replace(header, begin=replace(self._begin, time_ms=now_ms()))
         else:
             try:
-                header = await (self._create_or_resume(header) if spec.attempt is None else self._start_attempt(header))
+                header = await self._register(header)
             except BaseException:
                 await heartbeat.release()
                 raise
@@ -162,6 +165,14 @@ class RunStarter:
             del tags[KEY_TAG]  # the store decides which of the two keys applies
         await owner.start(spec.params, tags)
         return owner
+
+    async def _register(self, header: Header) -> Header:
+        """Create or resume the run. An outage can outlast its new lease, and the transaction then has no effect."""
+        register = self._create_or_resume if self._spec.attempt is None else self._start_attempt
+        for _ in range(LEASE_RETRIES):
+            with suppress(LeaseUnknown):
+                return await register(header)
+        return await register(header)
 
     async def _start_attempt(self, header: Header) -> Header:
         backend = self._backend
