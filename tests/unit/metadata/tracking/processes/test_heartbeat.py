@@ -5,8 +5,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from replica.client import connect_async
 from replica.client.errors import Closed, LeaseUnknown, Unavailable
-from synod.metadata import RunLost
+from synod.metadata import AsyncMetadata, RunLost
 from synod.metadata.tracking.processes import heartbeat
 
 TTL_S = 0.03
@@ -39,3 +40,21 @@ async def test_a_run_is_reclaimed_after_an_outage(monkeypatch):
 async def test_a_renewal_that_a_pause_interrupted_is_no_outage(monkeypatch):
     with pytest.raises(RunLost, match="its lease ended"):
         await lose_lease(monkeypatch, paused_s=60)
+
+
+async def test_a_run_starts_although_its_first_lease_has_ended(monkeypatch):
+    leases, grant = [], heartbeat.Heartbeat.grant
+
+    async def grant_before_outage(keeper):
+        leases.append(await grant(keeper))
+        if len(leases) == 1:
+            await store.revoke_lease(leases[0])
+        return leases[-1]
+
+    monkeypatch.setattr(heartbeat.Heartbeat, "grant", grant_before_outage)
+    async with connect_async("memory:") as store:
+        md = AsyncMetadata(store)
+        await md.define_type("Training", kind="execution")
+        async with md.execution("Training", name="only") as run:
+            assert len(leases) == 2
+        assert (await md.get(run.id)).state == "COMPLETE"
