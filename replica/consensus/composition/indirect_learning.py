@@ -33,23 +33,33 @@ class IndirectLearner:
                 self._due_at = self._state.now + self._options.election_timeout_max_s
             self.peers.append(sender)
         elif isinstance(message, Decided) and sender == self._polled:
-            self._polled = None
-            if message.first + len(message.values) > message.decided:  # otherwise the log asks for the rest itself
-                self._due_at = self._state.now
+            if message.values and message.first + len(message.values) <= message.decided:
+                self._await_reply(sender)  # the log asks for the rest itself
+            else:
+                self._polled, self._due_at = None, self._state.now
 
     def poll(self, status: Status) -> tuple[ReplicaId, CatchUp] | None:
         """Return the request that is due, with its recipient, given the log's status."""
-        state = self._state
         if status.leader is not None:
             self.peers.clear()
-        elif state.now < self._due_at:
+        elif self._is_waiting() or status.delivered != status.decided:  # a slow disk has yet to take the last reply
             return None
-        elif self._polled in self.peers:  # it has not answered; its next refusal brings it back
+        elif self._polled is not None and self._polled in self.peers:  # it is silent; its next refusal brings it back
             self.peers.remove(self._polled)
         self._polled = self.peers[0] if self.peers else None
         if self._polled is None:
             return None
         self.peers.rotate(-1)
-        self._due_at = state.now + state.links[self._polled].timeout_s(self._options.election_timeout_max_s)
+        self._await_reply(self._polled)
         assert isinstance(status.decided, int)
         return self._polled, CatchUp(status.decided + 1)
+
+    def _await_reply(self, peer: ReplicaId) -> None:
+        self._due_at = self._state.now + self._state.links[peer].timeout_s(self._options.election_timeout_max_s)
+
+    def _is_waiting(self) -> bool:
+        """Return True while a reply may be on its way, and in the step that brings it, before the log has read it."""
+        now = self._state.now
+        return now <= self._due_at or (
+            self._polled is not None and self._state.links[self._polled].is_transferring(now)
+        )

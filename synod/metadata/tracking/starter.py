@@ -170,14 +170,19 @@ class RunStarter:
         """Create or resume the run. An outage can outlast its new lease, and the transaction then has no effect."""
         register = self._create_or_resume if self._spec.attempt is None else self._start_attempt
         for _ in range(LEASE_RETRIES):
-            with suppress(LeaseUnknown):
+            try:
                 return await register(header)
+            except SynodError as error:
+                # After a lost answer it is the cause: the resent copy's conditions held, so the first had no effect.
+                if not (isinstance(error, LeaseUnknown) or isinstance(error.__cause__, LeaseUnknown)):
+                    raise
         return await register(header)
 
     async def _start_attempt(self, header: Header) -> Header:
         backend = self._backend
         await recover_attempts(backend, header, self._spec.config.storage_options)
-        starter = AttemptStarter(backend, header, await prepare_run(backend, self._heartbeat.grant), connected=True)
+        grant = self._heartbeat.grant
+        starter = AttemptStarter(backend, header, await prepare_run(backend, grant), connected=True, grant=grant)
         header = await starter.start()
         self._predecessor = starter.predecessor
         self._execution = await read_owned_run(backend, header)
