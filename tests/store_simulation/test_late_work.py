@@ -7,6 +7,8 @@ from random import Random
 import pytest
 
 from replica.kv import evaluation
+from replica.kv.operations import RaiseFeatureLevel
+from replica.node.engine import Engine
 from replica.rpc import RpcError
 
 from . import faults
@@ -137,3 +139,27 @@ async def test_a_lock_outlasts_a_load_that_fills_the_session_window_and_renewals
         for _ in range(600):
             await store.renew_lease(lock.lease.id)
         assert SCHEDULER.now - began > 1.9
+
+
+@pytest.mark.parametrize("protocol", ["chain", "craq", "mencius", "sdpaxos", "n2paxos", "multipaxos"])
+@simulated
+async def test_the_feature_level_precedes_the_first_write_although_its_first_proposal_is_lost(protocol):
+    """Otherwise a lock's key would have no count of claims, and stay after its call has failed."""
+    propose, lost = Engine.propose_system, set()
+
+    def lose_the_first(engine, operations, *done):
+        if isinstance(operations[0], RaiseFeatureLevel) and engine not in lost:
+            lost.add(engine)
+        else:
+            propose(engine, operations, *done)
+
+    Engine.propose_system = lose_the_first
+    cluster = await start_cluster(protocol=protocol)
+    await eventually(lambda: lost, "a replica proposes the level")
+    go, node = GoClient(cluster, Random(0)), cluster.nodes[1]
+    await go.call("Lease/LeaseGrant", node, ID=1, TTL=600)
+    await go.call("KV/Put", node, key=b"job/holder")
+    with pytest.raises(RpcError):
+        await go.call("Lock/Lock", node, timeout_s=1, name=b"job", lease=1)
+    assert node.state.revision >= 2
+    await eventually(lambda: not node.state.history.latest(b"job/1"), "the failed call leaves the queue")

@@ -177,15 +177,18 @@ class LeaderDuties:
             self._engine.features.raise_to(machine.feature_level)
             if machine.feature_level >= self._engine.features.own:
                 return
-            self.propose_feature_level()
+            if not self._raise_in_flight:
+                self.propose_feature_level()
             await asyncio.sleep(RAISE_RETRY_S)
 
     def propose_feature_level(self) -> None:
-        """Propose the cluster's level if the replicated state lacks it and this replica may accept commands."""
+        """Propose the cluster's level if the replicated state lacks it and this replica may accept commands.
+
+        A command that should follow the level needs a proposal of its own beside it. An earlier one may have been lost
+        on its way to the leader, and would then be repeated only after that command.
+        """
         machine, level = self._engine.state.ordered, self._engine.features.level
-        if machine is None or machine.feature_level >= level or self._raise_in_flight:
-            return
-        if self._may_accept():
+        if machine is not None and machine.feature_level < level and self._may_accept():
             self._raise_in_flight = True
             self._engine.propose_system([RaiseFeatureLevel(level)], self._raise_finished)
 
