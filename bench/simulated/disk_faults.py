@@ -68,7 +68,11 @@ class DiskWatchdog:
         if watchdog._server.cpu.paused or not self._is_connected(self._server.replica, peer):
             return
         report = watchdog._policy.report(
-            watchdog._server.disk.delay_s, has_space=True, unreachable=(), applied=reach(watchdog._server.state.applied)
+            watchdog._server.disk.delay_s,
+            has_space=True,
+            unreachable=(),
+            applied=reach(watchdog._server.state.applied),
+            relayed=watchdog._policy.relay(self._policy.silent_peers),
         )
         self._server.world.after(self._round_trip_s(self._server.replica, peer), self._on_report, peer, report)
 

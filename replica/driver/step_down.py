@@ -9,6 +9,8 @@ Theory of operation
 
 The *limit* is the protocol's election timeout. Once a sync has taken half of it, or space is low, the replica *probes*
 its peers once per limit. Each syncs its own log and replies with a `PeerReport`. A healthy replica sends no probe.
+A broken link must not hide a healthy member, so a probe names the members that have not answered. The peer probes those
+itself, and relays their reports in its next reply, as in SWIM's indirect probe.
 
     SERVING    --low space, and a quorum of the others has space--------------------> ABSTAINING
     ABSTAINING --space is back, or that quorum is gone------------------------------> SERVING
@@ -24,10 +26,11 @@ Time is counted in polls, so a blocked event loop expires nothing. All of this a
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Event, PeerReset, ReplicaId, Yield
@@ -50,13 +53,11 @@ FAST_SHARE: Final = 0.25
 exceed both the limit and `SLOW_SHARE` of its own, so that disks of similar speed do not take turns.
 """
 
-HUNG_LIMITS: Final = 6
-"""A sync of this many limits hangs. The replica is then of no use to a quorum, so it withdraws on weaker evidence: a
-member that does not answer its probes counts as healthy if a healthy peer is connected to it.
-"""
-
 REPORT_POLLS: Final = 2 * POLLS_PER_LIMIT + 4
 """A report expires after two unanswered probes."""
+
+RELAY_POLLS: Final = POLLS_PER_LIMIT // 2
+"""The shortest interval between probes of one member on behalf of others."""
 
 RECOVERY_POLLS: Final = 4 * POLLS_PER_LIMIT
 
@@ -96,6 +97,8 @@ class PeerReport(msgspec.Struct, frozen=True):
     """It accepts clients, and has not stepped down."""
     preferred: bool = False
     """By its own configuration, it is in the leader's preferred region."""
+    relayed: tuple[tuple[ReplicaId, PeerReport], ...] = ()
+    """The reports of members that the prober does not reach. Releases up to 0.9 relay none."""
 
 
 class StepDownHost(Protocol):
@@ -105,7 +108,10 @@ class StepDownHost(Protocol):
         """Start an empty commit."""
 
     def probe(self, peer: ReplicaId, /) -> None:
-        """Request a peer's report, for `StepDownPolicy.on_report`. It may never arrive."""
+        """Request a peer's report, for `StepDownPolicy.on_report`. It may never arrive.
+
+        The request names `StepDownPolicy.silent_peers`, which the peer passes to its `StepDownPolicy.relay`.
+        """
 
     def post(self, event: Event, /) -> None:
         """Queue an event for the protocol."""
@@ -128,11 +134,12 @@ class StepDownPolicy:
         self._host = host
         self._limit_min_s = limit_min_s
         self.participation = Participation.SERVING
-        self._polls = self._probe_at = self._slow_at = self._replaced_at = self._needed_until = 0
+        self._polls = self._healthy_at = self._probe_at = self._slow_at = self._replaced_at = self._needed_until = 0
         self._tested_at = -RETEST_POLLS
         self._confirmed = False
         """The disk was tested after the peers had reported fast ones, so its slowness is not a past, shared stall."""
         self._reports: dict[ReplicaId, tuple[int, PeerReport]] = {}
+        self._relay_at: dict[ReplicaId, int] = {}
 
     @property
     def limit_s(self) -> float:
@@ -159,6 +166,7 @@ class StepDownPolicy:
         applied: int = 0,
         incarnation: int = 0,
         ready: bool = True,
+        relayed: tuple[tuple[ReplicaId, PeerReport], ...] = (),
     ) -> PeerReport:
         """Return this replica's reply to a probe."""
         status = self._driver.status()
@@ -175,7 +183,25 @@ class StepDownPolicy:
             incarnation,
             serving,
             self._replica in preferred_replicas(self._driver.spec, self._driver.configuration),
+            relayed,
         )
+
+    @property
+    def silent_peers(self) -> tuple[ReplicaId, ...]:
+        """The peers whose reports this replica needs, and lacks after a round of probes."""
+        if self._polls <= self._healthy_at + POLLS_PER_LIMIT:
+            return ()
+        reports = self._current_reports()
+        return tuple(peer for peer in self._peers() if peer not in reports)
+
+    def relay(self, members: Collection[ReplicaId]) -> tuple[tuple[ReplicaId, PeerReport], ...]:
+        """Return the recent reports of members that a prober does not reach, and probe those for its next request."""
+        for peer in self._peers():
+            if peer in members and self._polls >= self._relay_at.get(peer, 0):
+                self._relay_at[peer] = self._polls + RELAY_POLLS
+                self._host.probe(peer)
+        reports = self._reports_since(0).items()
+        return tuple((peer, replace(report, relayed=())) for peer, report in reports if peer in members)
 
     def on_report(self, peer: ReplicaId, report: PeerReport) -> None:
         """Record a peer's reply to a probe."""
@@ -186,7 +212,7 @@ class StepDownPolicy:
         self._polls += 1
         slow, withdrawn = self.is_slow(disk.stall_s), self._driver.disk.stalled
         if not (slow or disk.low_space) and self.participation is Participation.SERVING:
-            self._reports.clear()
+            self._healthy_at = self._polls
             self._probe_at, self._tested_at, self._confirmed = 0, -RETEST_POLLS, False
             return
         if slow:
@@ -194,7 +220,7 @@ class StepDownPolicy:
         self._check_handover()
         limit_s, stall_s = self.limit_s, disk.stall_s
         faster_s = max(limit_s, SLOW_SHARE * stall_s) if withdrawn else FAST_SHARE * max(limit_s, stall_s)
-        successor = self._find_successor(faster_s, needs_space=False, hung=stall_s > HUNG_LIMITS * limit_s)
+        successor = self._find_successor(faster_s, needs_space=False)
         if withdrawn and successor and self._polls < self._slow_at + RECOVERY_POLLS:
             self._enter(Participation.WITHDRAWN)
         elif successor and self._confirmed and stall_s > limit_s:
@@ -227,26 +253,29 @@ class StepDownPolicy:
         return [replica for replica in self._driver.configuration.replicas if replica != self._replica]
 
     def _current_reports(self) -> dict[ReplicaId, PeerReport]:
-        peers, oldest = self._peers(), self._polls - REPORT_POLLS
-        return {peer: report for peer, (at, report) in self._reports.items() if peer in peers and at > oldest}
+        """Return the peers' own reports that have arrived since this disk was last healthy."""
+        return self._reports_since(self._healthy_at)
 
-    def _find_successor(self, sync_max_s: float, *, needs_space: bool, hung: bool = False) -> ReplicaId | None:
+    def _reports_since(self, first_poll: int) -> dict[ReplicaId, PeerReport]:
+        peers, oldest = self._peers(), max(first_poll, self._polls - REPORT_POLLS + 1)
+        return {peer: report for peer, (at, report) in self._reports.items() if peer in peers and at >= oldest}
+
+    def _find_successor(self, sync_max_s: float, *, needs_space: bool) -> ReplicaId | None:
         """Return the most advanced healthy peer that reaches quorums of healthy peers, or None if there is none."""
         if self._polls < self._needed_until:
             return None
+        direct, peers = self._current_reports(), self._peers()
+        relayed = {peer: report for each in direct.values() for peer, report in each.relayed if peer in peers}
         healthy = {
-            peer: report
-            for peer, report in self._current_reports().items()
+            peer
+            for peer, report in (relayed | direct).items()
             if report.voting and report.sync_s < sync_max_s and (report.has_space or not needs_space)
         }
-        if not healthy:
-            return None
         quorums = quorums_of(self._driver.spec, self._driver.configuration)
-        voters = set(healthy)
-        if hung:
-            voters |= set(self._peers()) - self._current_reports().keys()
-        able = (peer for peer, report in healthy.items() if quorums.pre_vote(voters.difference(report.unreachable)))
-        return max(able, key=lambda peer: healthy[peer].decided, default=None)
+        # A member that is known only from a relay can vote, but a transfer would not reach it.
+        candidates = (peer for peer in direct if peer in healthy)
+        able = (peer for peer in candidates if quorums.pre_vote(healthy.difference(direct[peer].unreachable)))
+        return max(able, key=lambda peer: direct[peer].decided, default=None)
 
     def _check_handover(self) -> None:
         """Serve again if the protocol has a fixed leader: a slow one is better than none."""

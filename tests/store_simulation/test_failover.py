@@ -1,11 +1,12 @@
 """Clients follow a change of leaders, and each of their writes counts once."""
 
 import asyncio
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
 
+from replica.client.errors import NotCommitted, StorageFull
 from replica.client.session.connection import Connection
 from replica.gateways import store as gateway_store
 from replica.rpc import RpcError
@@ -132,12 +133,42 @@ async def test_a_client_does_not_return_to_a_replica_that_answers_probes_but_no_
         await cluster.connect(cluster="simulation", timeout_s=6).put("key", "value")
 
 
+@pytest.mark.parametrize("disk", ["hung", "slow", "full"])
+@pytest.mark.parametrize("cut", ["both ways", "from the leader", "to the leader"])
+@pytest.mark.parametrize(("protocol", "replicas"), [("multipaxos", 3), ("raft", 5)])
 @simulated
-async def test_a_leader_whose_disk_hangs_steps_down_although_it_reaches_only_one_follower():
-    cluster = await start_cluster(settings={"sync_mode": "thread"})
-    leader, unreached = cluster.leader.machine, cluster.followers[0].machine
-    with faults.partition([leader], [unreached]), faults.delay_syncs(leader, 3600):
-        await cluster.connect().put("key", "value")
+async def test_a_leader_with_a_sick_disk_steps_down_although_it_reaches_only_half_of_its_followers(
+    protocol, replicas, cut, disk
+):
+    cluster = await start_cluster(protocol=protocol, replicas=replicas, settings={"sync_mode": "thread"})
+    leader, unreached = cluster.leader, [node.machine for node in cluster.followers[: replicas // 2]]
+    ends = (unreached, [leader.machine]) if cut == "to the leader" else ([leader.machine], unreached)
+    sickness = {
+        "hung": faults.delay_syncs(leader.machine, 3600),
+        "slow": faults.delay_syncs(leader.machine, 2),
+        "full": faults.fill_disk(leader.machine, 30 << 20),
+    }[disk]
+    with faults.partition(*ends, both_ways=cut == "both ways"), sickness:
+        store = cluster.connect()
+        with suppress(StorageFull):
+            await store.put("key", "value")
+        await eventually(lambda: cluster.leader not in {None, leader}, "another replica leads")
+        await store.put("key", "value")
+
+
+@simulated
+async def test_a_full_leader_stays_if_the_follower_that_it_does_not_reach_is_full_too():
+    cluster = await start_cluster()
+    leader, unreached = cluster.leader, cluster.followers[0].machine
+    with (
+        faults.partition([leader.machine], [unreached]),
+        faults.fill_disk(leader.machine, 30 << 20),
+        faults.fill_disk(unreached, 30 << 20),
+    ):
+        await asyncio.sleep(10)
+        assert cluster.leader is leader
+        with pytest.raises(NotCommitted, match="30 MiB left"):
+            await cluster.connect().put("key", "value")
 
 
 @pytest.mark.parametrize("protocol", ["mencius", "sdpaxos"])

@@ -42,6 +42,8 @@ class Probe(msgspec.Struct, frozen=True, omit_defaults=True, tag="check switch")
     probes_disk: bool
     refusal: SpaceRefusal | None = None
     """Set where followers forward writes, which bypass the leader's admission control. They refuse in its place."""
+    silent_peers: tuple[ReplicaId, ...] = ()
+    """The members whose reports the receiver should relay."""
 
 
 class DiskWatchdog:
@@ -132,6 +134,7 @@ class DiskWatchdog:
             applied=engine.state.progress,
             incarnation=self._disk.storage.incarnation,
             ready=not (engine.availability.reason or engine.health.why_not_ready()),
+            relayed=self._policy.relay(probe.silent_peers),
         )
         return msgspec.msgpack.encode(report)
 
@@ -155,7 +158,9 @@ class DiskWatchdog:
         refusal = self._own_refusal()
         if refusal is not None:
             self._announced[peer] = refusal
-        request = msgspec.msgpack.encode(Probe(self._engine.driver.configuration, probes_disk=True, refusal=refusal))
+        configuration, silent_peers = self._engine.driver.configuration, self._policy.silent_peers
+        probe = Probe(configuration, probes_disk=True, refusal=refusal, silent_peers=silent_peers)
+        request = msgspec.msgpack.encode(probe)
         writer = self._disk.writer
         blocked_s = PROBE_ITERATIONS_MAX * writer.last_sync_s if writer.mode == "inline" else 0.0
         with suppress(Unanswered, OSError, ValueError, *_MALFORMED):  # the peer's last report expires

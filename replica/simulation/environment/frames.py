@@ -109,6 +109,8 @@ class DiskProbe(msgspec.Struct, frozen=True, tag=30):
     """Requests a report on the receiver's disk or, with ``report``, delivers the sender's."""
 
     report: PeerReport | None = None
+    silent_peers: tuple[int, ...] = ()
+    """The members whose reports the receiver should relay."""
 
 
 # ----------------------------------------------------------------------------------------------------------- clients

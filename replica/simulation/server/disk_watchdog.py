@@ -60,15 +60,15 @@ class DiskWatchdog(Component):
             if self._placement.on_report(sender, frame.report):
                 self.world.count("transfers to the preferred region")
         else:
-            self._events.fire(partial(self._on_probe, sender))
+            self._events.fire(partial(self._on_probe, sender, frame))
 
-    def _on_probe(self, sender: ReplicaId) -> None:
+    def _on_probe(self, sender: ReplicaId, probe: frames.DiskProbe) -> None:
         if self._policy.is_slow(self._writer.stall_s):
-            self._send_report(sender)
+            self._send_report(sender, probe)
         else:
-            self.process.commit([], partial(self._send_report, sender))
+            self.process.commit([], partial(self._send_report, sender, probe))
 
-    def _send_report(self, peer: ReplicaId) -> None:
+    def _send_report(self, peer: ReplicaId, probe: frames.DiskProbe) -> None:
         blocked, members = self.host.network.blocked, self._driver.configuration.replicas
         unreachable = (other for other in members if blocked(self.replica, other) or blocked(other, self.replica))
         report = self._policy.report(
@@ -77,6 +77,7 @@ class DiskWatchdog(Component):
             unreachable=unreachable,
             applied=reach(self.host.state.applied),
             incarnation=self.disk.incarnation,
+            relayed=self._policy.relay(probe.silent_peers),
         )
         self.process.send(peer, frames.DiskProbe(report))
 
@@ -88,7 +89,7 @@ class DiskWatchdog(Component):
 
     def probe(self, peer: ReplicaId) -> None:
         """Request a peer's report."""
-        self.process.send(peer, frames.DiskProbe())
+        self.process.send(peer, frames.DiskProbe(silent_peers=self._policy.silent_peers))
 
     def post(self, event: Event) -> None:
         """Queue an event for the protocol."""
