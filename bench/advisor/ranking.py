@@ -86,12 +86,19 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
 def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | None = None) -> Ranking:
     """Rank at least one entry. Raises `ModelError` if some ran, and all of those are disqualified.
 
-    A rough prediction wins against a proper one only by a measurement.
+    A rough prediction wins against a proper one only by a measurement. An overloaded entry has the latency of a growing
+    queue, so it does not compete with one that keeps up.
     """
+    entries = list(entries)
+    some_keep_up = any(entry.runs and entry.measurement.latencies and entry.runs.keeps_up for entry in entries)
 
-    def order(entry: Entry) -> tuple[bool, bool, float, bool]:
+    def is_outrun(entry: Entry) -> bool:
+        return some_keep_up and entry.runs is not None and entry.runs.is_overloaded
+
+    def order(entry: Entry) -> tuple[bool, bool, bool, float, bool]:
         measurement, unusual = entry.measurement, entry.candidate.protocol != DEFAULT_PROTOCOL
-        return bool(measurement.problem), measurement.latencies is None, round(entry.latencies.mean_ms, 6), unusual
+        mean_ms = round(entry.latencies.mean_ms, 6)
+        return bool(measurement.problem), measurement.latencies is None, is_outrun(entry), mean_ms, unusual
 
     ordered = sorted(entries, key=order)
     if ordered[0].measurement.latencies is None and (problem := ordered[-1].measurement.problem):
@@ -99,7 +106,7 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     measured = ordered[0].measurement.latencies is not None
     comparable = [entry for entry in ordered if entry.measurement.latencies is not None or not measured]
     rough = [] if measured or all(entry.rough for entry in ordered) else [entry for entry in ordered if entry.rough]
-    comparable = [entry for entry in comparable if not (rough and entry.rough)]
+    comparable = [entry for entry in comparable if not (rough and entry.rough) and not is_outrun(entry)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
     eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain, ordered)]
     tied = _find_unbeaten(eligible, ordered)

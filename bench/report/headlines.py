@@ -163,8 +163,7 @@ def headline(view: ExperimentView) -> str:
     clauses = _clauses(view)
     wording = _Wording(view)
     sentence = "; ".join(scope + wording.clause(standings) for scope, standings in clauses)
-    unranked = {label: reason for _, standings in clauses for label, reason in standings.unranked.items()}
-    if unranked:
+    if unranked := _unranked(view, [standings for _, standings in clauses]):
         sentence += ". Not ranked: " + "; ".join(f"{wording.name(label)} ({why})" for label, why in unranked.items())
     ranked = [entry.point for _, standings in clauses for entry in standings.entries]
     if overloads := [wording.overload(point) for point in ranked if point.is_overloaded]:
@@ -173,6 +172,16 @@ def headline(view: ExperimentView) -> str:
         sentence += f". No steady state, so a longer warm-up may change the result: {'; '.join(dict.fromkeys(drifts))}"
     # A target's name keeps its case.
     return (sentence[0].upper() + sentence[1:] if clauses[0][0] else sentence) + "."
+
+
+def _unranked(view: ExperimentView, comparisons: Sequence[Standings]) -> dict[str, str]:
+    """Return why each target is left out. A reason that holds in only some comparisons says in which."""
+    reasons: dict[str, list[str]] = {}
+    for standings in comparisons:
+        for label, reason in standings.unranked.items():
+            is_general = standings.value == "" or all(each.unranked.get(label) == reason for each in comparisons)
+            reasons.setdefault(label, []).append(reason if is_general else _scope(view, standings.value) + reason)
+    return {label: "; ".join(dict.fromkeys(texts)) for label, texts in reasons.items()}
 
 
 def _points_at(view: ExperimentView, value: Scalar) -> list[PointView]:

@@ -14,7 +14,7 @@ import msgspec
 from bench.report.formatting import percent_text
 from bench.report.significance import MEAN_LATENCY, Contrast, Doubt, Metric, contrast, mean_of
 from bench.report.views import PointView, leader_mismatch
-from bench.results import Estimate
+from bench.results import Estimate, Scalar
 
 FAILED_SHARE_MAX: Final = 0.05
 """A target is not ranked by its latency if more of its operations failed."""
@@ -45,6 +45,8 @@ class Standings(msgspec.Struct, frozen=True, kw_only=True):
     """The reason for each target that is left out, by its label."""
     doubt: Doubt | None = None
     """Why there are several leaders; None if there are not."""
+    value: Scalar = ""
+    """The value of the axis at which all targets were compared; empty if there is no such value."""
 
     @property
     def leaders(self) -> list[Entry]:
@@ -98,7 +100,8 @@ def rank_points(
         if other in leaders or not each.is_as_good
     }
     doubt = next((doubt for doubt in Doubt if doubt in doubts and len(leaders) > 1), None)
-    return Standings(metric=metric, entries=[*map(entry_of, ranked)], unranked=unranked, doubt=doubt)
+    value = points[0].value if len({point.value for point in points}) == 1 else ""
+    return Standings(metric=metric, entries=[*map(entry_of, ranked)], unranked=unranked, doubt=doubt, value=value)
 
 
 def find_disqualification(point: PointView, metric: Metric) -> str:

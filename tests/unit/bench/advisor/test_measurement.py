@@ -159,3 +159,19 @@ def test_runs_that_lack_samples_of_a_call_name_no_winner(bench, monkeypatch, sam
     output = " ".join(result.output.split())
     assert "It is undecided against raft" in output
     assert "no samples of read" in output
+
+
+@pytest.mark.parametrize(("multipaxos_rate", "recommended"), [(1000, "multipaxos"), (400, "raft")])
+def test_an_overloaded_candidate_is_recommended_only_if_none_keeps_up(bench, monkeypatch, multipaxos_rate, recommended):
+    def with_rates(directory):
+        for run in bench.runs:
+            run.summary.offered = 1000
+            run.summary.throughput = 400 if run.deployment.label.startswith("raft") else multipaxos_rate
+        return bench
+
+    monkeypatch.setattr(bench, "read", with_rates)
+    result = bench.measure({"multipaxos": [40] * 3, "raft": [10] * 3})
+    advice = json.loads(result.stdout)
+    assert [entry["protocol"] for entry in advice["ranking"] if entry["tied"]] == [recommended]
+    assert (result.exit_code, advice["ranking"][0]["protocol"]) == (0, recommended)
+    assert any("raft" in note and "served 40% of the offered load" in note for note in advice["notes"])

@@ -180,6 +180,13 @@ def test_an_overload_at_one_value_of_an_axis_leaves_the_others_ranked_by_latency
     assert re.match(r"At keys = 100, b leads with a mean latency.* 900, a leads with 800 op", said(repeated(runs)))
 
 
+def test_a_target_that_is_not_ranked_at_one_value_is_named_with_that_value(said):
+    figures = [("a", 100, 50.0), ("b", 100, 50.0), ("c", 100, 2.0), ("a", 900, 2.0), ("b", 900, 50.0)]
+    runs = [open_loop(label, rate, float(rate), ms) for label, rate, ms in figures]
+    runs = [replace(run, point=replace(run.point, axis="keys")) for run in (*runs, open_loop("c", 900, 360.0, 9.0))]
+    assert "Not ranked: c (at keys = 900, overloaded: served 40% of the offered load)." in said(repeated(runs))
+
+
 def sweep_with_a_shortfall():
     """Return a sweep in which a serves every rate. The last run is b's shortfall."""
     kept_up = [open_loop(label, rate, float(rate), 5.0) for label, rate in (("a", 500), ("a", 900), ("b", 500))]
