@@ -53,6 +53,11 @@ FAST_SHARE: Final = 0.25
 exceed both the limit and `SLOW_SHARE` of its own, so that disks of similar speed do not take turns.
 """
 
+HUNG_LIMITS: Final = 6
+"""A sync of this many limits hangs. The replica is then of no use to a quorum, so it withdraws on weaker evidence: a
+member without a report, even a relayed one, counts as healthy if a healthy peer is connected to it.
+"""
+
 REPORT_POLLS: Final = 2 * POLLS_PER_LIMIT + 4
 """A report expires after two unanswered probes."""
 
@@ -220,7 +225,7 @@ class StepDownPolicy:
         self._check_handover()
         limit_s, stall_s = self.limit_s, disk.stall_s
         faster_s = max(limit_s, SLOW_SHARE * stall_s) if withdrawn else FAST_SHARE * max(limit_s, stall_s)
-        successor = self._find_successor(faster_s, needs_space=False)
+        successor = self._find_successor(faster_s, needs_space=False, hung=stall_s > HUNG_LIMITS * limit_s)
         if withdrawn and successor and self._polls < self._slow_at + RECOVERY_POLLS:
             self._enter(Participation.WITHDRAWN)
         elif successor and self._confirmed and stall_s > limit_s:
@@ -260,7 +265,7 @@ class StepDownPolicy:
         peers, oldest = self._peers(), max(first_poll, self._polls - REPORT_POLLS + 1)
         return {peer: report for peer, (at, report) in self._reports.items() if peer in peers and at >= oldest}
 
-    def _find_successor(self, sync_max_s: float, *, needs_space: bool) -> ReplicaId | None:
+    def _find_successor(self, sync_max_s: float, *, needs_space: bool, hung: bool = False) -> ReplicaId | None:
         """Return the most advanced healthy peer that reaches quorums of healthy peers, or None if there is none."""
         if self._polls < self._needed_until:
             return None
@@ -271,6 +276,8 @@ class StepDownPolicy:
             for peer, report in (relayed | direct).items()
             if report.voting and report.sync_s < sync_max_s and (report.has_space or not needs_space)
         }
+        if hung:
+            healthy |= set(peers).difference(direct, relayed)
         quorums = quorums_of(self._driver.spec, self._driver.configuration)
         # A member that is known only from a relay can vote, but a transfer would not reach it.
         candidates = (peer for peer in direct if peer in healthy)

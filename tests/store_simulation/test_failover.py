@@ -8,6 +8,7 @@ import pytest
 
 from replica.client.errors import NotCommitted, StorageFull
 from replica.client.session.connection import Connection
+from replica.driver.step_down import StepDownPolicy
 from replica.gateways import store as gateway_store
 from replica.rpc import RpcError
 from tests.store_simulation.failover_support import etcd_client
@@ -154,6 +155,28 @@ async def test_a_leader_with_a_sick_disk_steps_down_although_it_reaches_only_hal
             await store.put("key", "value")
         await eventually(lambda: cluster.leader not in {None, leader}, "another replica leads")
         await store.put("key", "value")
+
+
+@simulated
+async def test_a_leader_whose_disk_hangs_steps_down_although_its_only_follower_relays_nothing():
+    StepDownPolicy.relay = lambda *_: ()  # as in release 0.9
+    cluster = await start_cluster(settings={"sync_mode": "thread"})
+    leader, unreached = cluster.leader.machine, cluster.followers[0].machine
+    with faults.partition([leader], [unreached]), faults.delay_syncs(leader, 3600):
+        await cluster.connect().put("key", "value")
+
+
+@simulated
+async def test_a_replica_whose_disk_hangs_stays_withdrawn_when_a_link_breaks():
+    cluster = await start_cluster(settings={"sync_mode": "thread"})
+    sick, unreached = cluster.leader, cluster.followers[0].machine
+    with faults.delay_syncs(sick.machine, 3600):
+        await cluster.connect().put("key", "value")
+        await asyncio.sleep(8)
+        with faults.partition([sick.machine], [unreached]):
+            for _ in range(100):
+                assert sick.engine.driver.disk.stalled
+                await asyncio.sleep(0.1)
 
 
 @simulated
