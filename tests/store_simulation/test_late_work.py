@@ -8,6 +8,7 @@ import pytest
 
 from replica.kv import evaluation
 from replica.kv.operations import RaiseFeatureLevel
+from replica.kv.retention import read_retention
 from replica.node.engine import Engine
 from replica.rpc import RpcError
 
@@ -163,3 +164,10 @@ async def test_the_feature_level_precedes_the_first_write_although_its_first_pro
         await go.call("Lock/Lock", node, timeout_s=1, name=b"job", lease=1)
     assert node.state.revision >= 2
     await eventually(lambda: not node.state.history.latest(b"job/1"), "the failed call leaves the queue")
+
+
+@simulated
+async def test_the_initial_retention_precedes_a_first_put_that_needs_no_session():
+    cluster = await start_cluster(protocol="multipaxos", settings={"compaction.initial_keep_s": 60})
+    await GoClient(cluster, Random(0)).call("KV/Put", cluster.leader, key=b"first")
+    assert read_retention(cluster.leader.state)

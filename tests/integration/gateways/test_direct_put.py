@@ -32,14 +32,14 @@ async def put(replica, **fields):
 
 def before_proposing(replica, monkeypatch, action):
     """Run ``action`` just before each session-less put is proposed. Return a list that records those puts."""
-    propose, seen = replica.engine.loop.propose_detached, []
+    propose, seen = replica.engine.propose_detached, []
 
-    def proposing(operations, count, done, *, system=False):
+    def proposing(operations, count, done, **options):
         if b"lone" in operations:
             seen.append(action())
-        propose(operations, count, done, system=system)
+        propose(operations, count, done, **options)
 
-    monkeypatch.setattr(replica.engine.loop, "propose_detached", proposing)
+    monkeypatch.setattr(replica.engine, "propose_detached", proposing)
     return seen
 
 
