@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replica.client import connect_async
-from replica.client.errors import Closed, LeaseUnknown, Unavailable
+from replica.client.errors import Closed, LeaseUnknown, MaybeCommitted, Unavailable
 from synod.metadata import AsyncMetadata, RunLost
 from synod.metadata.tracking.processes import heartbeat
 
@@ -57,4 +57,28 @@ async def test_a_run_starts_although_its_first_lease_has_ended(monkeypatch):
         await md.define_type("Training", kind="execution")
         async with md.execution("Training", name="only") as run:
             assert len(leases) == 2
+        assert (await md.get(run.id)).state == "COMPLETE"
+
+
+async def test_a_run_starts_although_its_lease_ends_before_a_lost_transaction_is_resent(monkeypatch):
+    leases, lost, grant = [], [], heartbeat.Heartbeat.grant
+
+    async def record_grant(keeper):
+        leases.append(await grant(keeper))
+        return leases[-1]
+
+    async def lose_the_first(self, operation, **options):
+        if not lost and any(getattr(each, "lease", 0) for each in getattr(operation, "then", ())):
+            lost.append(operation)
+            await store.revoke_lease(leases[0])
+            raise MaybeCommitted("no answer")
+        return await execute(self, operation, **options)
+
+    monkeypatch.setattr(heartbeat.Heartbeat, "grant", record_grant)
+    async with connect_async("memory:") as store:
+        md, execute = AsyncMetadata(store), type(store).execute
+        await md.define_type("Training", kind="execution")
+        monkeypatch.setattr(type(store), "execute", lose_the_first)
+        async with md.execution("Training", name="only") as run:
+            assert (len(lost), len(leases)) == (1, 2)
         assert (await md.get(run.id)).state == "COMPLETE"
