@@ -206,6 +206,8 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, cond
         own = f"127.0.0.1:{scene.node.client_port}"
         endpoints = ",".join(sorted(scene.endpoints, key=lambda each: each != own))
         with go.running_load([program, *map(str, flags)]) as verify:
+            # Left to the balancer, the watches may all avoid this member.
+            assert not await asyncio.to_thread(verify, own)
             assert not await asyncio.to_thread(verify, endpoints)
             assert scene.node.engine.watches.count
             assert scene.node.engine.is_leader() == (role == "leader")
