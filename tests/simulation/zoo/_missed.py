@@ -14,27 +14,13 @@ SCRIPTED = {
 """Bugs without a specimen. A unit test scripts the messages that expose each."""
 
 PROVOKED = {
-    "caspaxos: a read believes the highest",
-    "caspaxos: own vote counted before its sync",
-    "craq: a deposed tail answers",
-    "epaxos: copied before it is frozen",
-    "epaxos: single-ballot recovery",
     "mencius: a skip is learned without a quorum",
-    "multipaxos: any vote adopted",
-    "multipaxos: log completion matched by slot only",
     "n2paxos: the leader's vote is enough",
-    "raft: stale lease read after a pause",
-    "sdpaxos: a snapshot forgets half an entry of the order",
     "sdpaxos: what has a place is never filled",
-    "storage: a corrupt record passes for none",
-    "storage: a rolled-back disk is accepted",
-    "storage: what a crash left is acted upon unsynced",
     "vpaxos: a proposal is relayed before it is decided",
     "wankeeper: a proposal is relayed before it is decided",
-    "wpaxos: copied before it is frozen",
-    "wpaxos: gathered from too few",
     "wpaxos: quorums that do not intersect",
 }
-"""Specimens that are only known to be found with their own settings. Remove one if `make zoo` finds it in the seeds
-0:100 with three replicas.
+"""Specimens that the seeds 0:100 miss with three replicas, as `make zoo` shows. Their own settings or other seeds find
+them.
 """
