@@ -34,6 +34,12 @@ _MODELLED: Final = " ".join(
 _ONCE: Final = "--repetitions 1 --seconds 0.5"
 _SHORT: Final = "--repetitions 1 --scale 0.5"
 
+_PAIRS: Final = " --scale 2 --repetitions 28"
+"""In a pilot of 14 pairs, the ratio of two etcd clusters had a standard deviation of up to 14 %, in runs of 0.6 s as in
+runs of 2 s. So more pairs help, and longer runs do not. With 28, a control's interval is about ±5 %, and passes nine
+times in ten even at that noise. A run lasts 0.8 s, and its warm-up includes Synod's first checkpoint.
+"""
+
 
 def _suite(suite: str, *experiments: str) -> str:
     only = "".join(f" --only {name}" for name in experiments)
@@ -65,10 +71,8 @@ PLAN: Final = (
         ("MLflow", "PostgreSQL"),
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
-    Measurement(
-        "etcd", 920, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
-    ),
-    Measurement("transactions", 100, _suite("gateway", "batch") + " --seconds 2", _ONCE, ("etcd", "Go")),
+    Measurement("etcd", 1450, _suite("gateway", "page", "count", "get", "cas", "put") + _PAIRS, _ONCE, ("etcd", "Go")),
+    Measurement("transactions", 160, _suite("gateway", "batch") + _PAIRS, _ONCE, ("etcd", "Go")),
     Measurement("batched", 360, _suite("bench/figures/batched.toml"), _ONCE, ("etcd", "Go")),
     *(
         Measurement(shaper, 700, _suite("bench/figures/shapers.toml", shaper), _SHORT, ("Docker",), ("histograms",))
