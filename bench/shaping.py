@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from time import monotonic
 from typing import Any, Final
 from urllib.parse import parse_qs, quote, unquote, urlencode
@@ -35,7 +35,7 @@ from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.transport.faults import DelayPump, LinkFault, Randomness, Shaper
 from replica.transport.timers import FineTimers
-from replica.wire.typed import ClientFrame, Hello, ServerFrame, StatusReply
+from replica.wire.typed import ClientFrame, Hello, ServerFrame, SilentReplica, StatusReply
 
 __all__ = ["SCHEME", "ShapedPort", "StreamShaper", "shaped_port", "shaped_url"]
 
@@ -154,6 +154,11 @@ class ShapedPort:
         """The endpoints, nearest first."""
         return sorted(self._port.endpoints, key=lambda endpoint: self._link(endpoint).delay_ms)
 
+    @property
+    def advice(self) -> str:
+        """What to do about a timeout."""
+        return self._port.advice
+
     async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
         """Open a delayed stream to ``endpoint``."""
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
@@ -169,12 +174,11 @@ class ShapedPort:
 
     async def status(self, endpoint: str) -> StatusReply:
         """Fetch the replica's status, with the delays of the link."""
-        delay_s = self._link(endpoint).delay_ms / 1000
-        timers = self._fine_timers()
-        await timers.sleep(3 * delay_s)
-        reply = await self._port.status(self._reached.get(endpoint, endpoint))
-        await timers.sleep(delay_s)
-        return reply
+        return await self._request(endpoint, self._port.status)
+
+    async def await_successor(self, endpoint: str, silent: SilentReplica) -> StatusReply:
+        """Ask whether a silent replica is gone or replaced, with the delays of the link."""
+        return await self._request(endpoint, lambda address: self._port.await_successor(address, silent))
 
     async def close(self) -> None:
         """Close the wrapped transport and the timers."""
@@ -182,6 +186,15 @@ class ShapedPort:
         if self._timers is not None:
             self._timers.close()
             self._timers = None
+
+    async def _request(self, endpoint: str, call: Callable[[str], Awaitable[StatusReply]]) -> StatusReply:
+        """Make one call on a connection of its own, whose handshake takes a round trip."""
+        delay_s = self._link(endpoint).delay_ms / 1000
+        timers = self._fine_timers()
+        await timers.sleep(3 * delay_s)
+        reply = await call(self._reached.get(endpoint, endpoint))
+        await timers.sleep(delay_s)
+        return reply
 
     def _fine_timers(self) -> FineTimers:
         if self._timers is None:

@@ -68,13 +68,19 @@ class MetadataDriver:
     def drive(self, window: Window, window_s: float, arrivals: Iterator[float] | None) -> Measurements:
         """Make calls until the window's end. In an open loop, the first idle user takes the next of ``arrivals``."""
         collector = LatencyCollector(window, window_s, open_loop=arrivals is not None, kinds=CALLS)
+        earlier = [user.count_failovers() for user in self.users]
         self._for_all_users(lambda user: self._loop(user, window, collector, arrivals))
         for intended in arrivals or ():  # those that found no idle user
             if intended >= window.end:
                 break
             collector.offer(intended)
             collector.abandon(intended, time.monotonic())
-        return collector.finish()
+        measured = collector.finish()
+        for user, (failovers_before, probes_before) in zip(self.users, earlier, strict=True):
+            failovers, probes = user.count_failovers()
+            measured.failovers += failovers - failovers_before
+            measured.leader_probes += probes - probes_before
+        return measured
 
     def console_cpu_s(self) -> float:
         return 0.0 if self._console is None else self._console.cpu_s()

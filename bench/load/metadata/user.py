@@ -8,7 +8,8 @@ from contextlib import closing, suppress
 from bench.load.metadata.calls import ConsoleCalls, LibraryCalls, MlflowCalls, UserState
 from bench.load.metadata.console import ConsoleConnection
 from bench.workloads.calls import PRECEDING, WRITING_CALLS
-from replica.client import SynodError
+from replica.client import AsyncStore, SynodError
+from replica.client.store import count_failovers
 from synod.metadata import Metadata
 from synod.metadata.fluent import connect
 
@@ -39,6 +40,14 @@ class User:
             except TimeoutError:
                 if call not in WRITING_CALLS:  # a write goes on, and reaches a slow store later
                     raise
+
+    def count_failovers(self) -> tuple[int, int]:
+        """Return how often the user's own client has left a replica, and how often it has probed for a leader."""
+
+        async def count(store: AsyncStore) -> tuple[int, int]:
+            return count_failovers(store)
+
+        return self._store.call(count)
 
     def close(self) -> None:
         """End the user's run and disconnect. The ledger shows whether the end was acknowledged."""

@@ -1,10 +1,13 @@
-"""A fault starts the same kind of failover in virtual time as on real processes."""
+"""A fault starts the same kind of failover in virtual time, on real processes, and for a user's own client."""
 
 import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import read_results
+from bench.shaping import shaped_url
+from deploy import Cluster
+from replica.client import connect
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
@@ -30,3 +33,22 @@ def test_only_a_refused_connection_saves_the_election_timeout(tmp_path, kind, ad
         assert (fault.address, fault.error, run.verdict.digests) == (address, "", "agree")
         assert (fault.pause_ms > 750 * ELECTION_TIMEOUT_S) == (address == "silent"), (run.id, fault)
     assert simulated.faults[0].pause_ms < 1500 * ELECTION_TIMEOUT_S
+
+
+@pytest.mark.parametrize("topology", ["wan3", ""], ids=["shaped by the client", "shaped by the kernel"])
+def test_a_benchmarks_client_leaves_a_silent_replica_without_an_election(tmp_path, topology):
+    cluster = Cluster.create(tmp_path / "cluster", base_port=0, protocol="mencius")
+    try:
+        cluster.up(timeout_s=200)
+        regions = dict(zip(cluster.endpoints, ("ohio", "virginia", "california"), strict=True))
+        url = shaped_url(regions, region="ohio", topology=topology)
+        # A client without a region would leave the replica because it measures the round trips.
+        with connect(url, region="ohio", stall_s=3600, timeout_s=30) as store:
+            store.add("count", 1)
+            cluster.pause(1)
+            try:
+                assert store.add("count", 1).value == 2
+            finally:
+                cluster.resume(1)
+    finally:
+        cluster.down(timeout_s=5.0)

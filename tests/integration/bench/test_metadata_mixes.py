@@ -45,6 +45,7 @@ def test_the_metadata_survives_the_loss_of_a_region_with_users_where_no_replica_
     )
     assert run.client_shares == {"ohio": 0.75, "ireland": 0.25}
     assert [(fault.detail, fault.error) for fault in run.faults] == [("kill region ohio", "")]
+    assert run.summary.failovers >= 2, "two of the users are in Ohio"
     assert run.verdict.good
     assert run.verdict.metadata is not None
     assert run.verdict.metadata.objects

@@ -13,6 +13,7 @@ from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayou
 from deploy.emulation.topology import OneWayLink, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
+from replica.client.transport.grpc import GrpcPort
 from replica.wire.typed import ClientFrame, Endpoint, Hello, ServerFrame, StatusReply
 
 
@@ -240,3 +241,9 @@ def test_netem_delays_only_clients_inside_the_replicas_network():
 def test_an_invalid_url_is_rejected(url, named):
     with pytest.raises(InvalidArgument, match=named):
         shaped_port(url, PortOptions())
+
+
+def test_a_shaped_port_offers_the_client_all_that_the_real_one_does():
+    # The client looks up a port's optional parts, and silently does without. A benchmark would measure that fallback.
+    offered = {name for name in vars(GrpcPort) if not name.startswith("_")} - {"call_admin", "check_health"}
+    assert offered <= vars(ShapedPort).keys()
