@@ -40,6 +40,9 @@ runs of 2 s. So more pairs help, and longer runs do not. With 28, a control's in
 times in ten even at that noise. A run lasts 0.8 s, and its warm-up includes Synod's first checkpoint.
 """
 
+_BATCH_PAIRS: Final = " --scale 2 --repetitions 56"
+"""Large transactions are noisier: in their pilot of 28 pairs, the control's interval was ±7 %."""
+
 
 def _suite(suite: str, *experiments: str) -> str:
     only = "".join(f" --only {name}" for name in experiments)
@@ -72,7 +75,7 @@ PLAN: Final = (
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement("etcd", 1450, _suite("gateway", "page", "count", "get", "cas", "put") + _PAIRS, _ONCE, ("etcd", "Go")),
-    Measurement("transactions", 160, _suite("gateway", "batch") + _PAIRS, _ONCE, ("etcd", "Go")),
+    Measurement("transactions", 320, _suite("gateway", "batch") + _BATCH_PAIRS, _ONCE, ("etcd", "Go")),
     Measurement("batched", 360, _suite("bench/figures/batched.toml"), _ONCE, ("etcd", "Go")),
     *(
         Measurement(shaper, 700, _suite("bench/figures/shapers.toml", shaper), _SHORT, ("Docker",), ("histograms",))

@@ -36,18 +36,20 @@ def test_only_a_refused_connection_saves_the_election_timeout(tmp_path, kind, ad
 
 
 @pytest.mark.parametrize("topology", ["wan3", ""], ids=["shaped by the client", "shaped by the kernel"])
-def test_a_benchmarks_client_leaves_a_silent_replica_without_an_election(tmp_path, topology):
+def test_a_benchmarks_client_leaves_a_silent_replica_without_an_election(tmp_path, caplog, topology):
+    caplog.set_level("DEBUG", "replica.client")
     cluster = Cluster.create(tmp_path / "cluster", base_port=0, protocol="mencius")
     try:
         cluster.up(timeout_s=200)
         regions = dict(zip(cluster.endpoints, ("ohio", "virginia", "california"), strict=True))
         url = shaped_url(regions, region="ohio", topology=topology)
         # A client without a region would leave the replica because it measures the round trips.
-        with connect(url, region="ohio", stall_s=3600, timeout_s=30) as store:
+        with connect(url, region="ohio", stall_s=3600, timeout_s=60) as store:
             store.add("count", 1)
             cluster.pause(1)
             try:
                 assert store.add("count", 1).value == 2
+                assert "and none to replica" in caplog.text, "it waited until the connection broke"
             finally:
                 cluster.resume(1)
     finally:
