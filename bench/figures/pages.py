@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
@@ -13,7 +12,10 @@ from bench.figures.markdown import REGION, fill_regions
 from bench.figures.plan import PLAN
 from bench.figures.saved import Saved
 
-PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/reference/study.md")
+STUDY_PAGE: Final = "docs/reference/study.md"
+"""Its regions are written straight from a study's results, so no data file checks them."""
+
+PAGES: Final = ("README.md", "docs/reference/performance.md", STUDY_PAGE)
 PICTURES: Final = {
     "docs/images/headline.png": (plots.headline, "organisation"),
     "docs/images/failover.png": (plots.failover, "faults"),
@@ -133,13 +135,15 @@ def check(root: Path) -> list[str]:
     """Return how the pages of a checkout disagree with its data files."""
     data = data_files.read_data(root)
     regions, problems = _build_regions(data, root)
-    problems += [f"no page shows {data_files.DATA}/{name}.json" for name in data.keys() - shown_measurements(root)]
+    shown = shown_measurements(root)
+    problems += [f"no page shows {data_files.DATA}/{name}.json" for name in sorted(data.keys() - shown)]
+    problems += [f"{data_files.DATA}/{name}.json is missing" for name in sorted(shown - data.keys())]
     for page in PAGES:
         for match in REGION.finditer((root / page).read_text(encoding="utf-8")):
             if fill_regions(match[0], regions) != match[0]:
                 problems.append(f"the region {match[2]} of {page} differs from its data")
-            linked = re.findall(r"\]\(figures/(.+?)\.json\)", match[0])
-            problems += [f"{data_files.DATA}/{name}.json is missing" for name in linked if name not in data]
+            if match[2] not in regions and page != STUDY_PAGE:
+                problems.append(f"nothing renders the region {match[2]} of {page}")
     return list(dict.fromkeys(problems))
 
 
@@ -151,20 +155,15 @@ def unpublished_tables(saved: Mapping[str, Saved], root: Path, names: Collection
 
 
 def _build_regions(data: Mapping[str, Saved], root: Path) -> tuple[dict[str, str], list[str]]:
-    """Return the text of each region that has data files, and what could not be rendered."""
-    is_complete = bool(data) and shown_measurements(root) <= data.keys()
-    regions, problems = {"provenance": _provenance(data)} if is_complete else {}, list[str]()
+    """Return the text of each region, and what could not be rendered."""
+    regions, problems = {"provenance": _provenance(data) if data else NOT_MEASURED}, list[str]()
     for name in shown_regions(root):
-        if not {*sources_of(name)} <= data.keys():
-            continue
         text = _attempt(name, (TABLES | SUMMARIES)[name], data, problems)
         if text and name in TABLES:
             own = {source: data[source] for source in sources_of(name)}
             commands = "\n".join(result.record.command for result in own.values())
             files = ", ".join(f"[{source}.json](figures/{source}.json)" for source in own)
             text += f"\n\n```sh\n{commands}\n```\n\nData: {files}."
-            if not is_complete:
-                text += "\n" + _provenance(own)
         regions[name] = text or NOT_MEASURED
     return regions, problems
 
@@ -209,7 +208,9 @@ def _provenance(saved: Mapping[str, Saved]) -> str:
     records = [result.record for result in saved.values()]
     versions = sorted({" ".join(pair) for record in records for pair in record.versions.items()}, key=str.lower)
     failures = [f"{name} ({result.record.error})" for name, result in sorted(saved.items()) if result.record.error]
-    sentences = [f"Measured on {min(record.started for record in records)[:10]} at {main}."]
+    first, last = (pick(record.started[:10] for record in records) for pick in (min, max))
+    days = f"on {first}" if first == last else f"from {first} to {last}"
+    sentences = [f"Measured {days} at {main}."]
     for title, items in (("Other programs", versions), ("Exceptions", exceptions), ("Ended with errors", failures)):
         if items:
             sentences.append(f"{title}: {', '.join(items)}.")

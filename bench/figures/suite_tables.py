@@ -118,7 +118,7 @@ def regions(calibration: Saved, saved: Saved) -> str:
         by_region = [compared[point.label, name] for name in names]
         cells = [numbers(row.measured_ms, row.predicted_ms) for row in by_region]
         worst = max((row.latency_error for row in by_region), key=abs)
-        rows.append((point.label, *cells, f"{worst:+.0%}", verdict(point)))
+        rows.append((point.label, *cells, f"{worst:+z.0%}", verdict(point)))
     notes = [_model_error([row.latency_error for row in compared.values()]), _shaping(view)]
     notes += [f"The calibration warned: {reason}." for reason in reliability_warnings(constants)]
     header = ("mean ms: measured, predicted", *map(str.title, names), "largest error", "verdict")
@@ -141,7 +141,7 @@ def advice(*scenarios: Saved) -> str:
                 )
                 errors.append(predicted_ms / measured_ms - 1)
                 rows.append(
-                    (scenario, protocol, measured_ms, predicted_ms, f"{errors[-1]:+.0%}", verdict(points[protocol]))
+                    (scenario, protocol, measured_ms, predicted_ms, f"{errors[-1]:+z.0%}", verdict(points[protocol]))
                 )
     header = ("workload", "protocol", "mean ms", "predicted", "error", "verdict")
     return f"{table(header, rows)}\n\n{_model_error(errors)} {_shaping(scenarios[0].experiments[0])}"

@@ -145,7 +145,22 @@ def test_the_check_finds_an_edit_of_a_table_or_of_its_data(checkout, tmp_path, *
 def test_the_check_finds_a_data_file_that_was_not_committed(checkout, tmp_path):
     pages.render(save(tmp_path), checkout, checkout)
     (checkout / DATA / "keys.json").unlink()
-    assert pages.check(checkout) == [f"{DATA}/keys.json is missing"]
+    assert f"{DATA}/keys.json is missing" in pages.check(checkout)
+
+
+@pytest.mark.parametrize("content", ["| typed by hand | 1 |", pages.NOT_MEASURED])
+def test_the_check_refuses_a_table_without_data(checkout, tmp_path, content):
+    pages.render(save(tmp_path), checkout, checkout)
+    with (checkout / "README.md").open("a") as page:
+        page.write(fill_regions(TLS_REGION, {"tls": content}))
+    assert f"{DATA}/tls.json is missing" in pages.check(checkout)
+
+
+def test_the_check_refuses_a_region_that_nothing_renders(checkout, tmp_path):
+    pages.render(save(tmp_path), checkout, checkout)
+    page = checkout / "README.md"
+    page.write_text(page.read_text().replace("figures: keys", "figures: key"))
+    assert pages.check(checkout) == ["nothing renders the region key of README.md"]
 
 
 def test_a_table_that_no_page_has_is_printed_and_not_published(checkout, tmp_path):
