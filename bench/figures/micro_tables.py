@@ -41,10 +41,10 @@ def organisation(saved: Saved) -> str:
     sustained = [[each for each in side["periods"] if each["trainings"] == side["sustained"]] for side in sides]
     failed = [[each["trainings"] for each in side["periods"] if not each["sustained"]] for side in sides]
     at_most = {
-        "search at that load, p50 ms": "search_p50_ms",
-        "search at that load, p99 ms": "search_p99_ms",
-        "upload at that load, p99 ms": "upload_p99_ms",
-        "cores used at that load": "cores",
+        "search at the sustained load, p50 ms": "search_p50_ms",
+        "search at the sustained load, p99 ms": "search_p99_ms",
+        "upload at the sustained load, p99 ms": "upload_p99_ms",
+        "cores used at the sustained load": "cores",
     }
     rows = [
         ("most trainings sustained", *(side["sustained"] for side in sides)),

@@ -211,7 +211,10 @@ def _provenance(saved: Mapping[str, Saved]) -> str:
     first, last = (pick(record.started[:10] for record in records) for pick in (min, max))
     days = f"on {first}" if first == last else f"from {first} to {last}"
     sentences = [f"Measured {days} at {main}."]
-    for title, items in (("Other programs", versions), ("Exceptions", exceptions), ("Ended with errors", failures)):
-        if items:
-            sentences.append(f"{title}: {', '.join(items)}.")
+    lists = {
+        "Other programs": ", ".join(versions),
+        "Exceptions": "; ".join(exceptions),
+        "Ended with errors": ", ".join(failures),
+    }
+    sentences += [f"{title}: {items}." for title, items in lists.items() if items]
     return "\n".join(sentences)

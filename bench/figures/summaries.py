@@ -23,6 +23,8 @@ _ANSWERS: Final = {
 _REQUESTS: Final = {
     "single puts, 1 caller": ("put", 1),
     "single puts, 512 callers": ("put", 512),
+    "compare-and-swaps, 1 caller": ("cas", 1),
+    "compare-and-swaps, 64 callers": ("cas", 64),
     "linearizable gets, 64 callers": ("get", 64),
     "pages of 500 keys, 2 callers": ("page", 2),
     "transactions of 128 puts, 4 callers": ("batch", 4),
@@ -81,7 +83,7 @@ def headline(saved: Saved) -> str:
     own, other = _sustained(saved)
     return (
         "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
-        f"In one run on two cores, Synod sustained {own} live trainings while a search of their runs took under a "
-        f"second. MLflow's server\non PostgreSQL sustained {other} "
-        "([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
+        f"In one run on two cores, with 20 s at each load, Synod sustained {own} live trainings while a search of their"
+        f" runs took\nunder a second. MLflow's server on PostgreSQL sustained {other}. Both counts vary with the "
+        "machine's speed\n([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
     )
