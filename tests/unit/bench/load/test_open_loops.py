@@ -49,7 +49,8 @@ def test_a_mix_makes_its_overdue_calls_or_reports_them(monkeypatch, ended_s_ago,
     end = time.monotonic() - ended_s_ago
     window = Window(start=end - 10.5, measured_from=end - 10.5, measured_to=end, end=end)
     driver, calls = MetadataDriver(load_workload("serving"), None, operations_max=1), []
-    driver.users = [SimpleNamespace(state=SimpleNamespace(random=Random(1)), perform=calls.append)]
+    state = SimpleNamespace(random=Random(1))
+    driver.users = [SimpleNamespace(state=state, perform=calls.append, count_failovers=lambda: (0, 0))]
     measured = driver.drive(window, 1.0, arrival_times(1, "constant", seed=1, start=window.start))
     assert (measured.offered, len(calls), measured.unfinished) == (10, 10 - unfinished, unfinished)
 

@@ -51,7 +51,8 @@ def test_a_long_tail_is_no_error(name, shape):
 
 @pytest.mark.parametrize("spelling", ["%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S+01:00", "%d.%m.%Y %H:%M"])
 def test_a_time_far_from_the_others_is_an_outlier(spelling):
-    times = np.datetime64("2019-03-01", "s") + np.random.default_rng(0).integers(31 * 86400, size=300)
+    seconds = np.random.default_rng(0).integers(31 * 86400, size=300)
+    times = np.datetime64("2019-03-01", "s") + seconds.astype("timedelta64[s]")
     usual = [each.strftime(spelling) for each in times.tolist()]
     far = [usual[0].replace("2019", year) for year in ("2091", "1970")]
     assert outliers([*usual, "", *far]) == far
