@@ -108,7 +108,7 @@ started = threading.Event()
 def pause(frame, *_):
     if frame.f_globals.get("__name__") == "replica" and not started.is_set():
         started.set()
-        while sys.version_info < (3, 15) and "synod" not in sys.modules:  # later versions make the other thread wait
+        while sys.version_info < (3, 14) and "synod" not in sys.modules:  # later versions make the other thread wait
             pass
 threading.settrace(pause)
 threading.Thread(target=__import__, args=["replica"], daemon=True).start()
