@@ -68,7 +68,7 @@ def test_the_page_of_a_failing_plug_in_ends_with_the_message_that_violates_the_c
         "        if type(send.message).__name__ == 'Vote': raise Violation('no votes', 'one was sent')\n"
     )
     page = tmp_path / "run.html"
-    arguments = ["simulate", f"--protocol={tmp_path}/mine.py:PROTOCOL", f"--witness={tmp_path}/mine.py:NoVotes"]
+    arguments = ["simulate", f"--protocol={tmp_path}/mine.py:PROTOCOL", "--witness", f"{tmp_path}/mine.py:NoVotes"]
     result = CliRunner().invoke(main, [*arguments, "--replay=1", "--shrink", f"--html={page}"])
     assert (result.exit_code, result.stdout) == (1, "")
     data = data_of(page.read_text(encoding="utf-8"))
