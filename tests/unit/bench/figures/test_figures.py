@@ -145,7 +145,9 @@ def test_the_check_finds_an_edit_of_a_table_or_of_its_data(checkout, tmp_path, *
 def test_the_check_finds_a_data_file_that_was_not_committed(checkout, tmp_path):
     pages.render(save(tmp_path), checkout, checkout)
     (checkout / DATA / "keys.json").unlink()
-    assert f"{DATA}/keys.json is missing" in pages.check(checkout)
+    regions = [f"the region {name} of {page}" for page in pages.PAGES for name in ("keys", "provenance")]
+    differences = [f"{region} differs from its data" for region in regions]
+    assert pages.check(checkout) == ["keys has no result", f"{DATA}/keys.json is missing", *differences]
 
 
 @pytest.mark.parametrize("content", ["| typed by hand | 1 |", pages.NOT_MEASURED])
