@@ -167,6 +167,7 @@ class Engine:
         self.leader_changes = LeaderChanges()
         self._on_corrupt_state = on_corrupt_state
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks_cancelled = False
 
     # ------------------------------------------------------------------------------------------------------ lifecycle
 
@@ -307,6 +308,10 @@ class Engine:
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run ``work`` as a background task. An exception in it is fatal to the replica."""
+        if self._tasks_cancelled:
+            # A stopping replica still applies commands and hears its peers. A task for them would outlive its disk.
+            work.close()
+            return
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._task_done)
@@ -326,7 +331,8 @@ class Engine:
             source.flush(force=force)
 
     async def cancel_tasks(self) -> None:
-        """Cancel all background tasks and wait for them."""
+        """Cancel all background tasks and wait for them. No further one starts."""
+        self._tasks_cancelled = True
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -108,7 +108,8 @@ class BackgroundScans:
         """The scan that runs under the transition lock."""
         self._concurrent: dict[asyncio.Future[Any], Cancellable] = {}
         self._threads = ThreadPoolExecutor(_concurrent_scans_max(), thread_name_prefix="synod-scan")
-        self._closed = False
+        self.closed = False
+        """True once the state is about to be closed. No scan may start then."""
 
     async def run_exclusively(self, task: Cancellable, run: Callable[[], T]) -> T:
         """Call ``run`` on a worker thread. The caller holds the transition lock."""
@@ -122,7 +123,7 @@ class BackgroundScans:
 
     async def run_concurrently(self, task: Cancellable, run: Callable[[], T]) -> T:
         """Call ``run`` on a worker thread, without the lock. Replacing or closing the state cancels ``task``."""
-        if self._closed:
+        if self.closed:
             raise ScanCancelled
         future = asyncio.get_running_loop().run_in_executor(self._threads, copy_context().run, run)
         self._concurrent[future] = task
@@ -139,7 +140,7 @@ class BackgroundScans:
     async def cancel_all(self) -> None:
         """Stop all scans, before the state is closed."""
         await self.cancel_concurrent()
-        self._closed = True
+        self.closed = True
         self._threads.shutdown()
         if self.exclusive is not None:
             task, future = self.exclusive

@@ -26,7 +26,7 @@ from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.peers.log_retention import LogRetention
 from replica.storage.errors import StorageError
-from replica.storage.snapshots.store import SnapshotTask, SnapshotWritten
+from replica.storage.snapshots.store import SnapshotCancelled, SnapshotTask, SnapshotWritten
 
 from .checkpoints import Checkpointer
 from .replica_storage import ReplicaStorage
@@ -286,14 +286,18 @@ class Snapshotter:
         if self._engine.loop.halted:
             # Freezing would commit the open transaction, which may hold a partly applied position.
             raise NodeFailure("the replica has stopped")
+        if self.scans.closed:
+            raise NodeFailure("the replica is shutting down")
         return self._disk.storage.begin_snapshot(manifest)
 
     async def write(self, task: SnapshotTask) -> SnapshotWritten:
-        """Write a snapshot on a worker thread, with the lock held."""
+        """Write a snapshot on a worker thread, with the lock held. Raises `NodeFailure` at a shutdown."""
         self._writing = task
         try:
             self._limit_merge()
             return await self.scans.run_exclusively(task, task.write)
+        except SnapshotCancelled as error:
+            raise NodeFailure("the replica is shutting down") from error
         finally:
             self._writing = None
 

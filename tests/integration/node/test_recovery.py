@@ -12,6 +12,7 @@ import grpc
 import pytest
 
 from replica.kv import operations as kv
+from replica.kv.batches import encode_operations
 from replica.node.errors import (
     EXIT_DAMAGED,
     EXIT_IDENTITY,
@@ -217,6 +218,57 @@ async def test_a_stopping_replica_abandons_the_snapshot_in_progress(tmp_path, mo
         await cluster.stop()
         assert not list((snapshots / "staging").iterdir())
         assert not list(snapshots.glob("*.snapshot"))
+
+
+async def test_a_snapshot_that_falls_due_during_a_shutdown_does_not_fail_the_replica(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.storage.snapshots.store.PAUSE_S", 0.5)
+    async with nodes(tmp_path, count=1, snapshot__every_positions=20) as cluster:
+        await cluster.start()
+        leader = await cluster.leader()
+        engine, scans = leader.engine, leader.snapshots.scans
+        cancel_scans = scans.cancel_all
+
+        async def apply_and_cancel_scans():
+            for _ in range(30):
+                applied = asyncio.get_running_loop().create_future()
+                engine.propose_detached(encode_operations([kv.Put(b"key", b"value")]), 1, applied.set_result)
+                await applied
+            await eventually(lambda: scans.exclusive or not engine._tasks, "a snapshot being written, or no task")
+            await cancel_scans()
+
+        monkeypatch.setattr(scans, "cancel_all", apply_and_cancel_scans)
+        await cluster.stop()
+        assert (engine.failed.done(), engine._tasks) == (False, set())
+
+
+@pytest.mark.parametrize("begins", ["before the shutdown", "during the shutdown"])
+async def test_a_stopping_replica_refuses_a_snapshot_that_a_caller_awaits(tmp_path, monkeypatch, begins):
+    """The calls of peers are not the replica's own tasks, and end only with its transport."""
+    monkeypatch.setattr("replica.storage.snapshots.store.PAUSE_S", 0.5)
+    async with nodes(tmp_path, count=1) as cluster:
+        await cluster.start()
+        leader = await cluster.leader()
+        async with await attach(leader) as session:
+            await session.put(b"key", b"value")
+        scans, calls = leader.snapshots.scans, []
+        cancel_scans = scans.cancel_all
+
+        async def call():
+            calls.append(asyncio.create_task(leader.snapshots.take()))
+            await eventually(lambda: scans.exclusive or calls[0].done(), "a snapshot being written, or refused")
+
+        async def cancel_scans_and_call():
+            await cancel_scans()
+            await call()
+
+        if begins == "before the shutdown":
+            await call()
+        else:
+            monkeypatch.setattr(scans, "cancel_all", cancel_scans_and_call)
+        await cluster.stop()
+        with pytest.raises(NodeFailure, match="shutting down"):
+            await calls[0]
+        assert not list((Path(leader.config.data) / "snapshots").glob("*.snapshot"))
 
 
 async def test_a_lost_state_is_rebuilt_from_snapshot_and_log(tmp_path):
