@@ -58,7 +58,7 @@ def sync(
     listed as unknown, and is neither ended nor deleted.
     """
     from synod.metadata.tracking.settings import LOCAL_URL, local_store
-    from synod.metadata.tracking.upload.recovery import spooled_runs
+    from synod.metadata.tracking.upload.recovery import clean_spools, spooled_runs
 
     if discard and (only_list or not directories):
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
@@ -83,6 +83,8 @@ def sync(
                 targets.setdefault((url, run.header.prefix), []).append(run)
         for (url, prefix), some in targets.items():
             _upload(some, prefix, connection | {"endpoints": url}, independent=independent)
+    if not only_list:
+        clean_spools(directories)
     _report(runs, as_json=as_json)
     undone = {"waiting", "failed", "unknown"} if discard else {"waiting", "failed"}
     if not only_list and any(run.status in undone for run in runs):

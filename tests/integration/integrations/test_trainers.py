@@ -123,7 +123,8 @@ def test_a_job_that_is_killed_and_requeued_ends_as_one_run(scheduler, node, clus
     scheduler.submit(attempt=4, options=options)
     assert scheduler.wait() == [0, 0], scheduler.output  # rank 0 has loaded the stored checkpoint, and compared it
     (run,) = node.md.find("synod.run")
-    assert (run.name, run.state, node.spooled()) == ("job", "COMPLETE", [])
+    assert (run.name, run.state) == ("job", "COMPLETE")
+    assert node.spooled() == [], f"{sorted(node.spool.rglob('*'))}\n{scheduler.output}"
     first = {"lightning": 0, "transformers": 1}[framework]
     assert node.steps(run) == list(range(first, first + 12))
     assert [point.value for point in node.md.metric(run, "attempt")] == [1] * 3 + [2] * 3 + [3] * 3 + [4] * 3

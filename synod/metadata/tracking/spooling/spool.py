@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 import struct
 import threading
 import time
@@ -34,6 +33,7 @@ from synod.metadata.lifecycle.records import FORMATS, Header
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.log_liveness import WriterMark, writer_liveness
 from synod.metadata.tracking.spooling.records import Cursor, Points, Record
+from synod.metadata.tracking.spooling.removal import HEADER_FILE, NEW_HEADER_FILE, remove_log
 
 SEGMENT_BYTES: Final = 4 << 20
 
@@ -43,8 +43,6 @@ MEMORY_BYTES_MAX: Final = 64 << 20
 
 READ_BYTES: Final = 256 << 10
 """Records that are uploaded as one batch, unless a single one is larger."""
-
-HEADER_FILE: Final = "header.json"
 
 LogKind: TypeAlias = Literal["owner", "worker", "files"]
 """``files`` holds artifacts that await upload, so that unreachable storage delays neither points nor the result."""
@@ -112,9 +110,7 @@ class Log:
 
     def remove(self) -> None:
         """Delete the log, and the run's directory if it was the last."""
-        shutil.rmtree(self.path, ignore_errors=True)
-        with suppress(OSError):
-            self.path.parent.rmdir()
+        remove_log(self.path)
 
     def segments(self) -> list[int]:
         names: list[str] = []
@@ -284,17 +280,18 @@ class LogWriter:
             try:
                 self.path.parent.mkdir(mode=0o700, exist_ok=True)
                 self.path.mkdir(exist_ok=True)
+                self._mark = self._mark or WriterMark(self.path)
+                self._write_header()
                 break
-            except FileNotFoundError:  # another process removed the run's empty directory in between
+            except FileNotFoundError:  # another process took one of the directories for a remnant, and removed it
+                self._mark = None
                 if attempt == 2:
                     raise
-        self._mark = self._mark or WriterMark(self.path)
-        self._write_header()
         self._has_header = True
 
     def _write_header(self) -> None:
         """Lock the header before renaming it into place, so that no process sees a live log unlocked."""
-        target = AtomicFile(self.path / HEADER_FILE, mode=0o600, durable=False, temporary_name="header")
+        target = AtomicFile(self.path / HEADER_FILE, mode=0o600, durable=False, temporary_name=NEW_HEADER_FILE)
         descriptor = write_locked(target, msgspec.json.encode(self._header))
         previous, self._lock_file = self._lock_file, descriptor
         if previous >= 0:

@@ -24,7 +24,8 @@ from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import spool_root
 from synod.metadata.tracking.spooling.log_liveness import recorded_writer
 from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
-from synod.metadata.tracking.spooling.spool import HEADER_FILE, Log, logs_in
+from synod.metadata.tracking.spooling.removal import HEADER_FILE, remove_remnants
+from synod.metadata.tracking.spooling.spool import Log, logs_in
 from synod.metadata.tracking.spooling.sync_lock import sync_lock
 from synod.metadata.tracking.upload.losses import predates_restore
 from synod.metadata.tracking.upload.uploader import Uploader
@@ -78,6 +79,13 @@ def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> li
             _inspect(each, assume_dead=assume_dead) for each in sorted({header.parent.parent for header in headers})
         ]
     return _order_attempts(found)
+
+
+def clean_spools(paths: Iterable[Path] = ()) -> None:
+    """Delete the remnants of logs in the directories that `spooled_runs` searches."""
+    for path in list(paths) or [spool_root()]:
+        for directory in (*path.glob("*"), path):
+            remove_remnants(directory)
 
 
 def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
