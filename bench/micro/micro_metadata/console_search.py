@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import http.client
 import json
+import os
 import random
 import sqlite3
 import statistics
@@ -73,7 +74,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         began = time.monotonic()
         asyncio.run(fill(endpoints, options.runs, options.metrics))
         results["fill_s"] = time.monotonic() - began
-        with console_server(endpoints, "--no-warm-up") as (address, _):
+        with console_server(endpoints, directory, "--no-warm-up") as (address, _):
             results["ms"] = _time_queries(address, directory / "plain.db", options, analyzed=False)
             if options.mlflow and options.analyzed:
                 results["analyzed_ms"] = _time_queries(address, directory / "other.db", options, analyzed=True)
@@ -173,10 +174,12 @@ def _mlflow_request(connection: http.client.HTTPConnection, condition: str, orde
 
 
 @contextmanager
-def console_server(endpoints: str, *options: str) -> Iterator[Server]:
-    """Run a console on a free port."""
+def console_server(endpoints: str, directory: Path, *options: str) -> Iterator[Server]:
+    """Run a console on a free port. Its search index stays in ``directory``, where a later console finds it."""
     arguments = python_command("-m", "synod.cli", "console", "--endpoints", endpoints, "--port", "0")
-    with subprocess.Popen([*arguments, "--timeout", "60", *options], stdout=subprocess.PIPE, text=True) as process:
+    command = [*arguments, "--timeout", "60", *options]
+    environment = {**os.environ, "SYNOD_HOME": str(directory / "console-home")}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
         try:

@@ -65,7 +65,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         root = directory.resolve() / "artifacts"
         (root / PROBE_FILE).mkdir(parents=True)  # so that the client cannot prove that it sees the root
         reference = stack.enter_context(mlflow_server(options.mlflow, f"sqlite:///{directory}/mlflow.db", directory))
-        console = stack.enter_context(console_server(endpoints, "--artifacts", str(root)))
+        console = stack.enter_context(console_server(endpoints, directory, "--artifacts", str(root)))
         sides = {
             "Synod's client, console": stack.enter_context(_native_client(endpoints, console, root)),
             "MLflow's client, console": stack.enter_context(_mlflow_client(options.mlflow, console, directory)),

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import random
 import subprocess
+import tempfile
 from typing import Any, Final
+from unittest import mock
 
 import httpx
 
@@ -81,10 +84,12 @@ async def _records_read(url: str, path: str) -> int:
         return result
 
     store.read = counting  # type: ignore[method-assign, assignment]
-    app = create_app(Settings(endpoints=url), connect=lambda *_arguments, **_options: store)
-    async with (
-        app.router.lifespan_context(app),
-        httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1:8400") as client,
-    ):
-        (await client.get(path)).raise_for_status()
+    # A console keeps its search index in its home. One that found an earlier console's would read less.
+    with tempfile.TemporaryDirectory(prefix="synod-console-") as home, mock.patch.dict(os.environ, SYNOD_HOME=home):
+        app = create_app(Settings(endpoints=url), connect=lambda *_arguments, **_options: store)
+        async with (
+            app.router.lifespan_context(app),
+            httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1:8400") as client,
+        ):
+            (await client.get(path)).raise_for_status()
     return records

@@ -76,7 +76,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         reference = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
         fill_postgresql(database, small_runs(options.runs))
         asyncio.run(fill_synod(endpoints, small_runs(options.runs)))
-        console = stack.enter_context(console_server(endpoints, "--no-warm-up"))
+        console = stack.enter_context(console_server(endpoints, directory, "--no-warm-up"))
         replicas = [each.process for each in Cluster.open(directory / "cluster").layout.replicas if each.process]
         sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
             "Synod": (console.url, lambda: [console.pid, *replicas]),

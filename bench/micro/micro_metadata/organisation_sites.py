@@ -79,9 +79,9 @@ def synod_system(options: argparse.Namespace, directory: Path) -> Iterator[Syste
     with running_cluster(directory / "cluster", replicas=options.replicas) as cluster:
         endpoints = ",".join(cluster.endpoints)
         replicas = [each.process for each in cluster.layout.replicas if each.process]
-        with console_server(endpoints) as console:
+        with console_server(endpoints, directory) as console:
             site = _fill(console.url, options.runs, lambda runs: asyncio.run(fill_synod(endpoints, runs, 1)))
-        with _authentication(endpoints, options.tokens) as tokens, console_server(endpoints) as console:
+        with _authentication(endpoints, options.tokens) as tokens, console_server(endpoints, directory) as console:
 
             def count_points(runs: int, since_ms: int) -> int:
                 with connect(endpoints, token=tokens[0], timeout_s=TIMEOUT_S) as store:

@@ -54,7 +54,7 @@ def compare_servers(
         database = stack.enter_context(postgresql(directory / "postgresql", 32))
         uri = f"postgresql+{options.driver}:///?{database.replace(' ', '&')}"
         reference = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
-        console = stack.enter_context(console_server(endpoints, "--artifacts", str(directory / "artifacts")))
+        console = stack.enter_context(console_server(endpoints, directory, "--artifacts", str(directory / "artifacts")))
         replicas = [each.process for each in Cluster.open(directory / "cluster").layout.replicas if each.process]
         sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
             "Synod": (console.url, lambda: [console.pid, *replicas]),

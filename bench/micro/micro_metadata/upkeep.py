@@ -183,7 +183,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         with (
             running_cluster(directory / "cluster") as cluster,
             connect(",".join(cluster.endpoints)) as store,
-            console_server(",".join(cluster.endpoints), "--artifacts", str(artifacts)) as console,
+            console_server(",".join(cluster.endpoints), Path(scratch), "--artifacts", str(artifacts)) as console,
         ):
             admin.set_retention(cluster.layout.replica(_leader(cluster)).client, DEFAULT_KEEP_S, 0)
             operator = Operator(directory, Path(scratch, "backups"), store, console.url, options.runs)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bench.micro.micro_metadata import append, compare, organisation, organisation_load
+from bench.micro.micro_metadata import append, compare, many_points, organisation, organisation_load
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 
 
@@ -73,7 +73,18 @@ def test_appended_points_are_read_back():
 
 @pytest.mark.heavy
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory of other processes in /proc")
-def test_the_soak_test_finds_every_point_and_notices_a_missing_one(monkeypatch):
+def test_the_consoles_whose_reads_are_counted_share_no_index(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    figures, _, good = run_benchmark(many_points, ["--points", "4000"])
+    assert good
+    assert figures["whole"]["a search"] == figures["tenth"]["a search"] > 0
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory of other processes in /proc")
+def test_the_soak_test_finds_every_point_and_notices_a_missing_one(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     run = organisation_load.Load.run
 
     def run_and_acknowledge_one_more(load, schedule, *, searching=True):
@@ -88,3 +99,4 @@ def test_the_soak_test_finds_every_point_and_notices_a_missing_one(monkeypatch):
     assert (result["points"], result["lost"], result["periods"][0]["errors"]) == (2 * 4 * 30 + 1, 1, [])
     assert not good
     assert "1 of 241 points lost" in table
+    assert not (tmp_path / "index").exists()
