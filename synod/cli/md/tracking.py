@@ -84,7 +84,7 @@ def sync(
         for (url, prefix), some in targets.items():
             _upload(some, prefix, connection | {"endpoints": url}, independent=independent)
     if not only_list:
-        clean_spools(directories)
+        clean_spools(directories, assume_dead=assume_dead)
     _report(runs, as_json=as_json)
     undone = {"waiting", "failed", "unknown"} if discard else {"waiting", "failed"}
     if not only_list and any(run.status in undone for run in runs):

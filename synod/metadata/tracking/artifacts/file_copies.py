@@ -21,6 +21,7 @@ from replica.system.platforms import flush
 from synod.metadata.tracking.artifacts.files import UnusableSource, UploadFailed
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import LoggedFile
+from synod.metadata.tracking.spooling.spool import make_log_directory
 
 RESERVE_BYTES_MAX: Final = 1 << 30
 """A copy leaves its own size free, up to this much, because the training needs the disk too."""
@@ -45,6 +46,7 @@ class FileCopies:
         copy = directory / (source.name if source.is_file() else "files")
         try:
             try:
+                make_log_directory(self._log_directory)
                 directory.mkdir(parents=True)
                 size = _copy_all(source, copy)
             except BaseException:
@@ -60,6 +62,7 @@ class FileCopies:
         """Like `add`, for the bytes of media. Like points, they survive the process without a wait for the disk."""
         copy = self._directory(record) / "content"
         try:
+            make_log_directory(self._log_directory)
             usage = shutil.disk_usage(self._log_directory)
             if usage.total and usage.free < len(content) + MEDIA_RESERVE_BYTES:
                 raise OSError(errno.ENOSPC, "too little free space; set SYNOD_SPOOL to a larger disk")

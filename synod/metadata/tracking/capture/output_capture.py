@@ -27,7 +27,7 @@ from synod.metadata.tracking.processes.uncaught import ipython_shell
 from synod.metadata.tracking.recorder import Recorder
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import LoggedFile
-from synod.metadata.tracking.spooling.spool import LogWriter
+from synod.metadata.tracking.spooling.spool import LogWriter, make_log_directory
 
 OUTPUT_DIRECTORY: Final = "logs"
 OUTPUT_FILE: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-rank(\d{1,9})\.log")
@@ -130,6 +130,7 @@ class OutputCapture:
                 with self._text_lock:
                     content = text.render()
                 log.identify(recorder.header)
+                make_log_directory(log.path)
                 path.parent.mkdir(exist_ok=True)
                 path.with_suffix(".new").write_bytes(content)
                 path.with_suffix(".new").replace(path)

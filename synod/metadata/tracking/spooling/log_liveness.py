@@ -20,6 +20,7 @@ from replica.ownership.process import Liveness, ProcessRecord
 from replica.system.platforms import O_BINARY
 
 WRITER_FILE: Final = "writer.json"
+NEW_WRITER_FILE: Final = "writer"
 
 _CLOSED_FILE: Final = re.compile(r"closed-([0-9]+)-([0-9]+)\.json")
 
@@ -29,15 +30,13 @@ class WriterMark:
 
     def __init__(self, directory: Path) -> None:
         self._path, self._pid = directory / WRITER_FILE, os.getpid()
-        self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | O_BINARY, 0o600)
-        try:
-            record = ProcessRecord.create(directory, locked=lock_if_supported(self._descriptor))
-            os.write(self._descriptor, record.encode())
-        except BaseException:
-            os.close(self._descriptor)
-            raise
-        if sys.platform != "win32":  # there, the open file stands in for the lock
-            self._close_file()
+        # The record gets its name once it is whole. If another process deletes it as a remnant, the rename fails.
+        unfinished = directory / NEW_WRITER_FILE
+        with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | O_BINARY, 0o600), "wb") as file:
+            file.write(ProcessRecord.create(directory, locked=lock_if_supported(file.fileno())).encode())
+        unfinished.replace(self._path)
+        # On Windows, the open file stands in for the lock.
+        self._descriptor = os.open(self._path, os.O_WRONLY) if sys.platform == "win32" else -1
 
     def close(self, last_segment: Path) -> None:
         """Mark the log as complete, except in a forked child."""

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from replica.ownership.process import Liveness
-from synod.metadata.tracking.spooling.log_liveness import WRITER_FILE, recorded_writer
+from synod.metadata.tracking.spooling.log_liveness import NEW_WRITER_FILE, WRITER_FILE, recorded_writer
 
 HEADER_FILE: Final = "header.json"
 NEW_HEADER_FILE: Final = "header"
 REMOVED_FILE: Final = "removed"
 
+_FILES_BEFORE_HEADER: Final = frozenset({NEW_WRITER_FILE, WRITER_FILE, NEW_HEADER_FILE})
 _LOG_NAME: Final = re.compile(r"(owner|worker|files)-[0-9a-f]{16}")
 
 
@@ -34,28 +35,35 @@ def remove_log(directory: Path) -> None:
             directory.parent.rmdir()
 
 
-def remove_remnants(run_directory: Path) -> None:
-    """Delete the remnants in a run's directory, and that directory if nothing else was in it."""
+def remove_remnants(run_directory: Path, *, assume_dead: bool = False) -> None:
+    """Delete the remnants in a run's directory, and that directory if nothing else was in it.
+
+    ``assume_dead`` includes those whose writer cannot be checked from this host.
+    """
     with suppress(OSError):
         for name in filter(_LOG_NAME.fullmatch, os.listdir(run_directory)):
             with suppress(OSError):
-                _remove_if_remnant(run_directory / name)
+                _remove_if_remnant(run_directory / name, assume_dead=assume_dead)
                 run_directory.rmdir()
 
 
-def _remove_if_remnant(directory: Path) -> None:
+def _remove_if_remnant(directory: Path, *, assume_dead: bool) -> None:
     if directory.is_symlink():
         return
     names = set(os.listdir(directory))
     if REMOVED_FILE in names and HEADER_FILE not in names:
         _delete_marked(directory)
-    elif names <= {WRITER_FILE, NEW_HEADER_FILE}:
-        # A writer that has not recorded itself yet may be alive. It then misses its directory, and begins again.
-        writer = recorded_writer(directory)
-        if writer is None or not writer.pid or writer.liveness(directory, lock_is_free=False) is Liveness.DEAD:
-            for name in names:
-                (directory / name).unlink()
-            directory.rmdir()
+    elif names <= _FILES_BEFORE_HEADER and (WRITER_FILE not in names or _has_died(directory, assume_dead=assume_dead)):
+        # A writer that has not recorded itself yet may be alive. It then misses what is deleted here, and begins again.
+        for name in names:
+            (directory / name).unlink()
+        directory.rmdir()
+
+
+def _has_died(directory: Path, *, assume_dead: bool) -> bool:
+    writer = recorded_writer(directory)
+    liveness = writer.liveness(directory, lock_is_free=False) if writer and writer.pid else Liveness.UNKNOWN
+    return liveness is Liveness.DEAD or (assume_dead and liveness is Liveness.UNKNOWN)
 
 
 def _delete_marked(directory: Path) -> None:

@@ -167,6 +167,12 @@ def _decode(body: bytes, checksum: int) -> Record | None:
         return None
 
 
+def make_log_directory(path: Path) -> None:
+    """Create a log's directory, in a private one of its run. A log that began on a full disk may have neither."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path.mkdir(exist_ok=True)
+
+
 class LogWriter:
     """The log that this process appends to. `append` is thread-safe and may be called from a signal handler."""
 
@@ -275,11 +281,9 @@ class LogWriter:
         self.close()
 
     def _create(self) -> None:
-        self.path.parent.parent.mkdir(parents=True, exist_ok=True)
         for attempt in range(3):
             try:
-                self.path.parent.mkdir(mode=0o700, exist_ok=True)
-                self.path.mkdir(exist_ok=True)
+                make_log_directory(self.path)
                 self._mark = self._mark or WriterMark(self.path)
                 self._write_header()
                 break

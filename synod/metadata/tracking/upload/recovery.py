@@ -81,11 +81,11 @@ def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> li
     return _order_attempts(found)
 
 
-def clean_spools(paths: Iterable[Path] = ()) -> None:
+def clean_spools(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> None:
     """Delete the remnants of logs in the directories that `spooled_runs` searches."""
     for path in list(paths) or [spool_root()]:
         for directory in (*path.glob("*"), path):
-            remove_remnants(directory)
+            remove_remnants(directory, assume_dead=assume_dead)
 
 
 def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:

@@ -1,14 +1,25 @@
 """A log's creation and deletion are interrupted before each of their calls to the file system."""
 
+import errno
 import os
+import stat
 import subprocess
 import sys
+import threading
+from contextlib import closing
+from pathlib import Path
+from unittest import mock
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
+from replica.ownership.process import Kernel, ProcessRecord
 from synod.cli import main
-from synod.metadata.tracking.spooling.records import Tags
+from synod.metadata.tracking.artifacts.file_copies import FileCopies
+from synod.metadata.tracking.spooling.log_liveness import recorded_writer
+from synod.metadata.tracking.spooling.records import LoggedFile, Tags
+from synod.metadata.tracking.spooling.removal import remove_remnants
 from synod.metadata.tracking.spooling.spool import LogWriter, logs_in
 from tests.unit.metadata.tracking.spooling.test_spool import HEADER, read_all
 
@@ -105,3 +116,53 @@ def test_sync_deletes_neither_records_without_a_header_nor_other_directories(tmp
     before = sorted(tmp_path.rglob("*"))
     sync(tmp_path)
     assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_writer_keeps_its_record_if_it_proceeds_while_another_process_deletes_its_directory(tmp_path, monkeypatch):
+    has_listed, has_header = threading.Event(), threading.Event()
+    cleaner = threading.Thread(target=remove_remnants, args=(tmp_path / "k",))
+    create, unlink = ProcessRecord.create, Path.unlink
+
+    def create_during_the_deletion(*arguments, **options):
+        if not has_listed.is_set():
+            cleaner.start()
+            has_listed.wait()
+        return create(*arguments, **options)
+
+    def unlink_late(path, **options):
+        if threading.current_thread() is cleaner:
+            has_listed.set()
+            has_header.wait()
+        unlink(path, **options)
+
+    monkeypatch.setattr(ProcessRecord, "create", create_during_the_deletion)
+    monkeypatch.setattr(Path, "unlink", unlink_late)
+    with closing(LogWriter(tmp_path / "k", "owner", HEADER)) as log:
+        has_header.set()
+        cleaner.join()
+        assert recorded_writer(log.path).pid == os.getpid()
+
+
+@pytest.mark.parametrize("logged", ["file", "media"])
+def test_a_log_that_began_on_a_full_disk_takes_files_in_private_after_a_sync(tmp_path, logged):
+    with mock.patch.object(ProcessRecord, "encode", side_effect=OSError(errno.ENOSPC, "full")):
+        log = LogWriter(tmp_path / "spool" / "k", "files", HEADER)
+    with closing(log):
+        sync(tmp_path / "spool")
+        (tmp_path / "model").write_bytes(b"weights")
+        copies, record = FileCopies(log.path), LoggedFile("model", "model-1")
+        copy = copies.add(record, tmp_path / "model")[0] if logged == "file" else copies.add_content(record, b"weights")
+        assert log.persist()
+        assert (log.path / copy.copy).read_bytes() == b"weights"
+        assert stat.S_IMODE(log.path.parent.stat().st_mode) == 0o700
+
+
+def test_the_remnant_of_another_host_stays_until_its_writer_is_assumed_dead(tmp_path):
+    remnant = tmp_path / "k" / f"worker-{1:016x}"
+    remnant.mkdir(parents=True)
+    writer = msgspec.structs.replace(ProcessRecord.create(remnant, locked=True), kernel=Kernel("another"))
+    (remnant / "writer.json").write_bytes(writer.encode())
+    sync(tmp_path)
+    assert (remnant / "writer.json").exists()
+    sync("--assume-dead", tmp_path)
+    assert list(tmp_path.iterdir()) == []
