@@ -16,14 +16,16 @@ from click.testing import CliRunner
 
 from replica.ownership.process import Kernel, ProcessRecord
 from synod.cli import main
+from synod.metadata.lifecycle.records import Header
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
 from synod.metadata.tracking.spooling.log_liveness import recorded_writer
-from synod.metadata.tracking.spooling.records import LoggedFile, Tags
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile, Tags
 from synod.metadata.tracking.spooling.removal import remove_remnants
 from synod.metadata.tracking.spooling.spool import LogWriter, logs_in
-from tests.unit.metadata.tracking.spooling.test_spool import HEADER, read_all
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+
+HEADER = Header(key="k", url="memory:", prefix="md/", actor="tester")
 
 PROGRAM = """
 import itertools, os, signal, sys, traceback
@@ -87,7 +89,7 @@ def test_a_kill_leaves_a_whole_log_or_one_that_sync_deletes(tmp_path):
         sync("--list", spool)
         assert sorted(spool.rglob("*")) == before
         if logs := logs_in(spool / "k"):
-            assert not read_all(logs[0]) or (logs[0].path / "copies" / "model").read_text() == "weights"
+            assert not logs[0].read(Cursor()) or (logs[0].path / "copies" / "model").read_text() == "weights"
         sync(*(["--discard"] if logs else []), spool)
         assert list(spool.glob("*/*")) == []
 
