@@ -10,7 +10,7 @@ import sys
 from replica import aliases
 from replica.aliases import AliasFinder
 
-__version__ = "0.10.0.dev0"
+__version__ = "0.11.0.dev0"
 
 if sys.flags.optimize:
     from replica import unoptimized

@@ -38,6 +38,7 @@ from tests.support.releases import (
     LAST_AT_LEVEL_6,
     RELEASE_0_8,
     RELEASE_0_9,
+    RELEASE_0_10,
     RELEASED,
     environment_of,
     released_sources,
@@ -56,6 +57,7 @@ RELEASES = {
     "0.7.0": (LAST_AT_LEVEL_6, 10),
     "0.8.0": (RELEASE_0_8, 11),
     "0.9.0": (RELEASE_0_9, 11),
+    "0.10.0": (RELEASE_0_10, 12),
 }
 """The commit and the data format of each."""
 
@@ -274,7 +276,7 @@ async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) ->
     ("release", "protocol"),
     [
         pytest.param(release, protocol, marks=marks_of(release, protocol))
-        for release in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
+        for release in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.10.0")
         for protocol in ("multipaxos", "raft")
     ],
 )

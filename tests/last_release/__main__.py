@@ -26,18 +26,17 @@ SELECTED = (
     # The metadata store, with the console and MLflow's API
     "tests/*/metadata",
     "tests/*/console",
-    "tests/integration/mlflow",
     # The command line
+    "tests/*/cli",
     "tests/unit/**/test_cli*.py",
     "tests/*/*/test_command*.py",
     "tests/integration/client/test_shell.py",
-    "tests/unit/test_terminal_escaping.py",
-    "tests/unit/test_user_input.py",
+    "tests/unit/text/test_terminal_escaping.py",
     # The manual's examples
     "tests/**/test_tutorial*.py",
     "tests/**/test_guide.py",
     "tests/**/test_docs.py",
-    "tests/unit/test_readme.py",
+    "tests/repository/test_readme.py",
     "tests/simulation/test_wrapping.py",
     "tests/test_manual_fragments.py",
 )

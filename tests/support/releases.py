@@ -51,13 +51,16 @@ RELEASE_0_8: Final = "9cb8ead8ea254a5ffe99e26b9e60eda76a7c38dd"
 RELEASE_0_9: Final = "81651c1432034653ae4b00bc2644bfc34feb5361"
 """Release 0.9.0, the last one with feature level 7 and data format 11."""
 
-PREVIOUS: Final = RELEASE_0_9
+RELEASE_0_10: Final = "bffe35cc0d4a006fd3cad33700002245ccfd23b3"
+"""Release 0.10.0, which has feature level 8 and data format 12."""
+
+PREVIOUS: Final = RELEASE_0_10
 """The previous release. `make test-last-release` runs its tests against the current code."""
 
 with_each_older_client: Final = pytest.mark.parametrize(
     "release",
-    [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8, RELEASE_0_9],
-    ids=["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"],
+    [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8, RELEASE_0_9, RELEASE_0_10],
+    ids=["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"],
 )
 """Runs a test for each release whose clients can share a metadata store with the current ones."""
 

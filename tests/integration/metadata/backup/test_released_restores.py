@@ -19,6 +19,7 @@ from tests.support.releases import (
     LAST_AT_LEVEL_6,
     RELEASE_0_8,
     RELEASE_0_9,
+    RELEASE_0_10,
     released_sources,
     run_cli,
 )
@@ -57,6 +58,7 @@ def objects_of(md):
         (LAST_AT_LEVEL_6, "0.7.0"),
         (RELEASE_0_8, "0.8.0"),
         (RELEASE_0_9, "0.9.0"),
+        (RELEASE_0_10, "0.10.0"),
     ],
 )
 def test_an_export_that_a_release_has_imported_adds_nothing(tmp_path, release, sample):
@@ -92,7 +94,16 @@ def test_a_backup_that_0_4_0_has_restored_adds_nothing_and_undoes_nothing(tmp_pa
 
 @pytest.mark.parametrize(
     "release",
-    [LAST_AT_BASE_LEVEL, LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8, RELEASE_0_9],
+    [
+        LAST_AT_BASE_LEVEL,
+        LAST_AT_LEVEL_3,
+        LAST_AT_LEVEL_4,
+        LAST_AT_LEVEL_5,
+        LAST_AT_LEVEL_6,
+        RELEASE_0_8,
+        RELEASE_0_9,
+        RELEASE_0_10,
+    ],
 )
 def test_a_release_imports_a_current_export_whose_objects_are_then_recognized(tmp_path, release):
     url, file = f"file:{tmp_path}/store", tmp_path / "export.jsonl"
