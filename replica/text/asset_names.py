@@ -31,9 +31,9 @@ def part_name(label: str) -> str:
     return label.partition("@")[0]
 
 
-def without_model_version(label: str) -> str:
-    """Remove a suffix such as ``@3``. That of a data set, such as ``@1.2.0``, stays."""
-    return re.sub(r"@\d+\Z", "", label)
+def without_version(label: str) -> str:
+    """Remove the suffix of a model's version, a data set's or a draft: ``@3``, ``@1.2.0`` or ``@draft-7``."""
+    return re.sub(r"@(\d+|\d+\.\d+\.\d+|draft-\d+)\Z", "", label)
 
 
 def looks_like_version(text: str) -> bool:

@@ -18,10 +18,18 @@ VIOLATED: Final = 7
 """The exit status of ``check --fail-on-violation``. The lower ones report errors (`exit_status`)."""
 
 
+def _reason(violation: Violation) -> str:
+    """Return why a constraint cannot be decided, or nothing if it can."""
+    from synod.datasets.detection.violations import Undecided
+
+    return violation.reason if isinstance(violation, Undecided) else ""
+
+
 def print_verdict(violations: Sequence[Violation], constraint_count: int, rows: int) -> None:
     """Print the violations, or that the constraints hold."""
     for violation in violations:
-        click.echo(f"Constraint {printable(violation.constraint)} is violated by {violation.summary()}")
+        verb = "" if _reason(violation) else "is violated by "
+        click.echo(printable(f"Constraint {violation.constraint} {verb}{violation.summary()}"))
     if constraint_count and not violations:
         subject = "The constraint holds" if constraint_count == 1 else f"All {constraint_count} constraints hold"
         click.echo(f"{subject} for {counted(rows, 'row', grouped=True)}.")
@@ -36,21 +44,23 @@ def verdict_fields(violations: Sequence[Violation], constraint_count: int) -> di
             "rows": [row + 1 for row in each.rows],
             "complete": each.complete,
         }
+        | ({"undecided": reason} if (reason := _reason(each)) else {})
         for each in violations
     ]
     return {"violations": listed} | ({"constraints_hold": not violations} if constraint_count else {})
 
 
 def require_constraints(violations: Sequence[Violation]) -> None:
-    """Exit unless every constraint is known to hold. One that held on a sample is listed too, without rows."""
+    """Exit unless every constraint is known to hold. An undecided or sampled one is listed too, without rows."""
     if any(each.rows for each in violations):
         sys.exit(VIOLATED)
     for each in violations:
-        click.echo(
-            f"Error: the constraint {printable(each.constraint)} was checked only on a sample of the pairs of rows, so "
-            "it may be violated. The results were written. Narrow it with an EQ predicate, or check it without "
-            "--fail-on-violation",
-            err=True,
+        problem = (
+            f"{each.summary()}. The results were written"
+            if _reason(each)
+            else "was checked only on a sample of the pairs of rows, so it may be violated. The results were written. "
+            "Narrow it with an EQ predicate, or check it without --fail-on-violation"
         )
+        click.echo(printable(f"Error: the constraint {each.constraint} {problem}"), err=True)
     if violations:
         sys.exit(1)

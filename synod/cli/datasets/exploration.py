@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
 
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.datasets.diff_limits import Limits, enforce_limits, limit_options, require_columns
 from synod.cli.datasets.read_options import printing_warnings
 from synod.cli.datasets.stores import open_metadata, open_version, record_option, recording
 from synod.cli.datasets.versions import content_errors
@@ -19,6 +20,9 @@ from synod.cli.md.common import store_options
 if TYPE_CHECKING:
     from synod.datasets.exploration import ColumnProfile, Diff, Duplicate, Overlap, Profile
     from synod.metadata import Metadata
+
+MISSING_CHANGE_MIN: Final = 0.05
+"""A smaller change in the share of missing values is only in the JSON output."""
 
 _split = click.option("--split", metavar="NAME", help="Only this split, such as train.")
 
@@ -63,6 +67,7 @@ def profile(
 @click.option(
     "--limit", type=click.IntRange(min=0), default=5, show_default=True, metavar="N", help="Examples of each kind."
 )
+@limit_options
 @record_option
 @store_options
 @printing_warnings
@@ -73,20 +78,27 @@ def diff(
     split: str | None,
     key: tuple[str, ...],
     limit: int,
+    max_drift: dict[str | None, float],
+    max_missing_increase: dict[str | None, float],
+    max_row_change: float | None,
     record: bool,
     as_json: bool,
     **connection: Any,
 ) -> None:
     """Print the rows or files that were added, removed and changed from one version to another.
 
-    Also compares their columns, and counts the samples that splits share or that moved to another split.
+    Also names the columns whose distributions have drifted, and counts the samples that splits share or that moved to
+    another split. If a limit is exceeded, the command exits with status 7 after it has written its results.
     """
+    limits = Limits(max_drift, max_missing_increase, max_row_change)
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
         from synod.datasets import exploration
 
         old, new = (open_version(metadata, each, split) for each in (before, after))
         found = exploration.diff(old, new, key=key, examples=limit)
+        require_columns(limits, found)
         _report(metadata, found, _diff_lines(found), record=record, as_json=as_json)
+    enforce_limits(limits, found)
 
 
 def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, record: bool, as_json: bool) -> None:
@@ -130,13 +142,19 @@ def _profile_lines(found: Profile, warnings: tuple[str, ...]) -> Iterator[str]:
         yield from _table((found.label, "ALL", *found.splits), *rows)
     if found.splits:
         yield from _table(("SPLIT", found.unit.upper()), *found.splits.items())
-        for split, names in found.empty_columns.items():
-            yield printable(f"{split} has no values in {', '.join(names)}, so it is compared on the other columns.")
+        yield from _uncompared(found)
         yield from (
             _overlaps(found.shared, found.leaked_samples, "")
             if found.shared
             else ["No split shares a sample with another."]
         )
+
+
+def _uncompared(found: Profile | Diff) -> Iterator[str]:
+    for split, names in found.empty_columns.items():
+        yield printable(f"{split} has no values in {', '.join(names)}, so it is compared on the other columns.")
+    for name in found.row_number_columns:
+        yield printable(f"The column {name!r} only numbers the rows, so splits are compared without it.")
 
 
 def _share(count: int, total: int) -> str:
@@ -185,13 +203,29 @@ def _diff_lines(found: Diff) -> Iterator[str]:
         *((name, f"changed in {count:,} {found.unit}") for name, count in found.changed_by_column.items()),
     ]
     yield from _table(("COLUMN", "CHANGE"), *columns) if columns else ()
+    yield from _drift_lines(found)
     yield from [""] * bool(found.examples)
     for each in found.examples:
         sign = "+" if each.before is None else "-" if each.after is None else "~"
         yield printable(f"{sign} {_cells(each.before or each.after or {}, each.after or each.before or {})}")
+    yield from _uncompared(found)
     yield from _overlaps(found.shared_before, (), f"In {found.before}, ")
     yield from _overlaps(found.shared_after, found.leaked_samples, f"In {found.after}, ")
     yield from _overlaps(found.moved, found.moved_samples, f"In {found.after}, ", "were in the earlier")
+
+
+def _drift_lines(found: Diff) -> Iterator[str]:
+    measured = [each for each in found.drift if each.distance is not None]
+    if drifted := [each for each in measured if each.has_drifted]:
+        yield from _table(("COLUMN", "DRIFT", "CHANGE"), *((c.name, f"{c.distance:.2f}", c.summary) for c in drifted))
+    elif measured:
+        yield f"No drift was found in {counted(len(measured), 'column')}."
+    if unmeasured := [each.name for each in found.drift if each.distance is None]:
+        yield printable(f"Drift cannot be measured in {', '.join(unmeasured)}.")
+    for each in found.drift:
+        before, after = each.missing
+        if abs(after - before) >= MISSING_CHANGE_MIN:
+            yield printable(f"{each.name} was missing in {before:.0%} of the {found.unit}, and now is in {after:.0%}.")
 
 
 def _cells(before: Mapping[str, str | None], after: Mapping[str, str | None]) -> str:

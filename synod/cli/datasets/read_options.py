@@ -22,12 +22,15 @@ _FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "encoding": ("--encoding", {"help": "Such as utf-8, windows-1252 or shift_jis."}),
     "empty_rows": ("--empty-rows", {"type": click.Choice(["keep", "drop"]), "help": "Rows of separators alone."}),
     "sheet": ("--sheet", {"help": "The sheet of a workbook."}),
+    "types": (
+        "--type",
+        {"multiple": True, "metavar": "COLUMN=TYPE", "help": "Such as zip=string or day=%m/%d/%y; repeatable."},
+    ),
 }
 _PUBLISH_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "format": ("--format", {"type": click.Choice([*_FLAGS["format"][1]["type"].choices, "files"])}),
     "decimal": ("--decimal", {"metavar": "CHAR", "help": "The decimal mark: a point or a comma."}),
     "thousands": ("--thousands", {"metavar": "CHAR", "help": "The thousands separator."}),
-    "types": ("--type", {"multiple": True, "metavar": "COLUMN=TYPE", "help": "Such as zip=string; repeatable."}),
     "missing": ("--missing", {"multiple": True, "metavar": "TEXT", "help": "Read as null, such as NA; repeatable."}),
     "config": ("--config", {"help": "The configuration of a Hugging Face data set."}),
     "splits": ("--splits/--no-splits", {"help": "Whether names such as train and test make splits."}),
@@ -48,7 +51,7 @@ def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], C
             given = {name: arguments.pop(name) for name in flags}
             if given["names"] is not None:
                 given["names"] = [name.strip() for name in given["names"].split(",")]
-            given["types"] = parse_types(given.get("types") or ())
+            given["types"] = parse_types(given["types"])
             given["missing"] = given.get("missing") or None
             try:
                 options = read_options(given)

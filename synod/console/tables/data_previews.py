@@ -155,7 +155,7 @@ def _rows(data: Data, columns: list[str]) -> Iterator[Any]:
     """Yield the rows of all splits as batches of one."""
     table = Table(data._base._table_manifest, _LimitedFiles(data).open, meter=_DecodedLimit(data.name, TABLE_BYTES_MAX))
     for section in data._sections():
-        yield from map(periods_as_text, section._scan(table, columns, None, 1))
+        yield from map(periods_as_text, section._scan(table, columns, (), 1))
 
 
 def _cell(column: Any, images: _Images) -> Cell:

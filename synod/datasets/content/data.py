@@ -32,6 +32,7 @@ from synod.datasets.content.storage.listing import abbreviate
 from synod.datasets.interfaces import ANNOTATION, SPLIT
 
 if TYPE_CHECKING:
+    from synod.datasets.content.tables.filters import Condition
     from synod.datasets.content.tables.joins import JoinedTable
     from synod.datasets.content.tables.table import Table
     from synod.datasets.interfaces import Artifact
@@ -414,17 +415,16 @@ class Data:
         """
         if rows < 1:
             raise ValueError(f"rows, the batch size, must be at least 1, not {rows}")
-        yield from self._scan(self._base._table, columns, filters, rows)
+        wanted = self._select_schema(columns).names
+        yield from self._scan(self._base._table, wanted, self._parse_filters(filters), rows)
 
-    def _scan(self, table: Table, columns: Iterable[str] | None, filters: Any, rows: int) -> Iterator[Any]:
+    def _scan(self, table: Table, wanted: list[str], conditions: Sequence[Condition], rows: int) -> Iterator[Any]:
         """Implement `batches` on the data set's table, however that opens its files."""
-        from synod.datasets.content.tables.filters import filter_batch, parse_filters
+        from synod.datasets.content.tables.filters import filter_batch
         from synod.datasets.content.tables.packages import check_row_matches, require_named
         from synod.datasets.content.tables.table import all_of
 
-        wanted = self._select_schema(columns).names
         own = table.schema.names
-        conditions = parse_filters(filters, self.schema, self._categories)
         pushed_down = [each for each in conditions if each.columns.issubset(own)]
         after_join = [each for each in conditions if not each.columns.issubset(own)]
         needed = set(wanted).union(*(each.columns for each in after_join), *(each.key for each in self._joined_tables))
@@ -440,6 +440,27 @@ class Data:
             for begin in range(0, len(batch), rows):
                 yield batch.slice(begin, min(rows, len(batch) - begin))
         check_row_matches(self._joined_tables, table)
+
+    def _parse_filters(self, filters: Any) -> list[Condition]:
+        """Also warn of text columns whose dates the filter misorders. That takes a scan, so its result is cached."""
+        schema = self.schema
+        from synod.datasets.content.tables.date_order import describe_misorder
+        from synod.datasets.content.tables.filters import parse_filters
+
+        conditions = parse_filters(filters, schema, self._categories)
+        terms = [term for each in conditions for term in each.date_terms]
+        for column in dict.fromkeys(term.column for term in terms):
+            own = [term for term in terms if term.column == column]
+            table, name = self._origin(column)
+            members = self._members if table is self._base._table else None
+            key = f"date order of {(self._identity, members, own)!r}"
+            if (message := self.cache.note(key)) is None:
+                message = describe_misorder(own, table.cells(name, members)).encode()
+                with suppress(OSError):  # reading does not need a writable cache
+                    self.cache.keep_note(key, message)
+            if message:
+                warn_about(f"the filter on {column!r}", message.decode())
+        return conditions
 
     def _select_schema(self, columns: Iterable[str] | None) -> Any:
         schema = self.schema
@@ -596,16 +617,14 @@ class Data:
     def _materialize(self, columns: list[str], filters: Any) -> Path:
         import pyarrow as pa
 
-        from synod.datasets.content.tables.filters import parse_filters
-
-        schema, table = self._select_schema(columns), self._base._table
-        expressions = [pickle.dumps(each.expression) for each in parse_filters(filters, self.schema, self._categories)]
+        schema, table, conditions = self._select_schema(columns), self._base._table, self._parse_filters(filters)
+        expressions = [pickle.dumps(each.expression) for each in conditions]
         joins = self._package_split, [(each.label, each.key) for each in self._joined_tables]
         key = repr((self._identity, self._split, columns, expressions, joins))
 
         def write(file: Any) -> None:
             with pa.ipc.new_stream(file, schema) as writer:
-                for batch in self.batches(columns, filters):
+                for batch in self._scan(table, columns, conditions, BATCH_ROWS):
                     writer.write_batch(batch)
             if table.read_warnings:
                 self.cache.keep_note(f"warnings of {key}", msgspec.json.encode(table.read_warnings))

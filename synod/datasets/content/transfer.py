@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.text.asset_names import without_model_version
+from replica.text.asset_names import without_version
 from synod.datasets.content.cache import Cache
 from synod.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
 from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
@@ -151,7 +151,8 @@ def download(
         digest: the artifact's digest.
         properties: the artifact's properties, which hold the manifest.
         target: the directory that receives the files; by default one in the cache.
-        label: the artifact's name. Names that differ only in ``@NUMBER`` are versions of one another.
+        label: the artifact's name. Names that differ only in a suffix such as ``@3`` or ``@1.2.0`` are versions of
+            one another.
         progress: called with the bytes written and the total.
         cache: the block cache; by default ``Cache()``.
         storage_options: passed to fsspec.
@@ -182,7 +183,7 @@ def download(
         destination = CacheTarget(root, files)
     else:
         root = Path(os.path.realpath(os.path.expanduser(target)))
-        series = without_model_version(label) or ("" if stored.is_directory else files[0].name)
+        series = without_version(label) or ("" if stored.is_directory else files[0].name)
         destination = UserTarget(root, files, cache, series, directory=stored.is_directory)
     Downloader(stored, destination, ProgressMeter(progress, sum(file.size for file in files))).run()
     return root if stored.is_directory else root / files[0].name

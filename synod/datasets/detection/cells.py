@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from synod.datasets.detection.notation import Notation, NumberStyle
 from synod.datasets.missing_values import is_missing
+from synod.datasets.text_dates import TextDate, infer_day_first, split_date
 
 if TYPE_CHECKING:
     from synod.datasets.detection.typed_values import TypedValues
@@ -88,6 +89,16 @@ class Column:
         if self.typed is not None and self.typed.is_spelt and self.typed.parsed_type:
             shown = replace(self.typed.notation, floats=self.floats)
         return replace(shown, decimal=shown.decimal or self.decimal)
+
+    @cached_property
+    def dates(self) -> dict[str, TextDate]:
+        """The values that spell a date, unless the reader has given the column a type."""
+        return {} if self.typed else {value: date for value in self.values if (date := split_date(value))}
+
+    @cached_property
+    def day_first(self) -> bool | None:
+        """Like that of `notation`, but also from dates such as ``28/9/24``, which only constraints read."""
+        return infer_day_first(self.dates.values()) if self.notation.day_first is None else self.notation.day_first
 
     @cached_property
     def is_null(self) -> NDArray[np.bool_]:

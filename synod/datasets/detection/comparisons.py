@@ -19,6 +19,7 @@ from synod.datasets.detection.constraints import (
 )
 from synod.datasets.detection.notation import number_of_key
 from synod.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.text_dates import Reading
 
 _OPERATORS: Final = {
     "EQ": operator.eq,
@@ -44,9 +45,9 @@ class _Keys(NamedTuple):
 class Comparison:
     """A predicate on a table."""
 
-    def __init__(self, table: Table, predicate: Predicate) -> None:
+    def __init__(self, table: Table, predicate: Predicate, reading: Reading) -> None:
         self._table, self._predicate = table, predicate
-        self._left, self._right = _operand_keys(table, predicate)
+        self._left, self._right = _operand_keys(table, predicate, reading)
 
     def holds(self, first: Ints, second: Ints) -> Bits:
         """Return for which pairs of a first and a second row the predicate holds."""
@@ -69,25 +70,40 @@ class Comparison:
         return self._table.columns[operand.column].codes[second if operand.side else first]
 
 
-def _operand_keys(table: Table, predicate: Predicate) -> list[_Keys]:
+def _operand_keys(table: Table, predicate: Predicate, reading: Reading) -> list[_Keys]:
     operands = predicate.left, predicate.right
-    if predicate.tests_missing:
-        missing = [table.columns[o.column].is_blank if o.column >= 0 else np.array([not o.constant]) for o in operands]
+    if predicate.tests_missing or _tests_nan(table, predicate):
+        missing = [table.columns[o.column].is_blank if o.column >= 0 else _is_missing(o.constant) for o in operands]
         return [_Keys(each, each, ~each) for each in missing]
     if predicate.is_equality and predicate.left.column == predicate.right.column >= 0:
         column = table.columns[predicate.left.column]
         return [_Keys(column.equality_codes, column.is_null, column.is_present)] * 2
-    if typed := typed_operands(table, predicate):
-        in_utc = all(each.has_zone for each in typed)
-        return [_Keys(each.keys(in_utc=in_utc), ~each.is_present, each.is_present) for each in typed]
     if ranks := category_ranks(table, predicate):
         return [_Keys(each, each < 0, each >= 0) for each in ranks]
-    return _text_keys(table, predicate)
+    if typed := typed_operands(table, predicate, reading):
+        units = {"in_utc": all(t.has_zone for t in typed), "in_nanoseconds": any(t.has_nanoseconds for t in typed)}
+        return [_Keys(each.keys(**units), ~each.is_present, each.is_present) for each in typed]
+    return _text_keys(table, predicate, reading)
 
 
-def _text_keys(table: Table, predicate: Predicate) -> list[_Keys]:
+def _tests_nan(table: Table, predicate: Predicate) -> bool:
+    """Return True for an equality of stored floats with "nan". They have no spelling, and writers mix NaN and null."""
+    constant, other = sorted((predicate.left, predicate.right), key=lambda each: each.column)
+    if not predicate.is_equality or not constant.column < 0 <= other.column or constant.constant.lower() != "nan":
+        return False
+    column = table.columns[other.column]
+    if column.typed is None:
+        return bool(column.floats) and not column.is_unparsed
+    return column.typed.is_float and not column.typed.is_spelt
+
+
+def _is_missing(constant: str) -> Bits:
+    return np.array([constant.lower() in {"", "nan"}])
+
+
+def _text_keys(table: Table, predicate: Predicate, reading: Reading) -> list[_Keys]:
     texts = operand_values(table, predicate)
-    for side, normalize in enumerate(normalizers(table, predicate)):
+    for side, normalize in enumerate(normalizers(table, predicate, reading)):
         texts[side] = tuple(map(normalize, texts[side]))
     ranks = {text: rank for rank, text in enumerate(sorted({*texts[0], *texts[1]}))}
     found = []

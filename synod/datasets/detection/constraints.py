@@ -10,22 +10,26 @@ the reader's if it gave the column a type (`typed_values`), and are otherwise pa
 from __future__ import annotations
 
 import functools
-import logging
-import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from itertools import compress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.extras import extra
 from synod.datasets.detection.context import Cells
-from synod.datasets.detection.notation import Notation, find_unordered, normalize_text, number_of_key, parse_time
+from synod.datasets.detection.date_readings import respell
+from synod.datasets.detection.notation import (
+    Notation,
+    normalize_text,
+    number_of_key,
+    parse_time,
+    value_key,
+)
 from synod.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 from synod.datasets.missing_values import is_missing
+from synod.datasets.text_dates import Reading
 
 if TYPE_CHECKING:
     from synod.datasets.detection.typed_values import TypedValues
@@ -35,8 +39,8 @@ Objects = NDArray[np.object_]
 PARTNERS_MAX: Final = 40
 """Maximum number of rows that a row is compared with, sampled evenly from its join partners."""
 
-ROUNDING_MAX: Final = 0.01
-"""The share by which a constant may change when it is rounded to a narrow float."""
+FIRST_READING: Final = Reading()
+"""Of dates with short years. The detector's features use only this one."""
 
 NAMES: Final = ("breaks", "breaks_all")
 
@@ -156,13 +160,13 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     return tuple(found)
 
 
-def typed_operands(table: Table, predicate: Predicate) -> list[TypedValues]:
+def typed_operands(table: Table, predicate: Predicate, reading: Reading = FIRST_READING) -> list[TypedValues]:
     """Return the reader's values of both operands, or nothing if the predicate must look at text."""
     found = []
     for operand, other in ((predicate.left, predicate.right), (predicate.right, predicate.left)):
         typed = _typed(table, operand if operand.column >= 0 else other)
         if typed is not None and operand.column < 0:
-            typed = typed.read_constant(operand.constant, table.decimal, is_equality=predicate.is_equality)
+            typed = typed.read_constant(operand.constant, table.decimal, reading, is_equality=predicate.is_equality)
         if typed is None or (predicate.is_equality and typed.has_two_spellings):
             return []
         found.append(typed)
@@ -175,16 +179,19 @@ def _typed(table: Table, operand: Operand) -> TypedValues | None:
 
 def category_ranks(table: Table, predicate: Predicate) -> list[Ints]:
     """Return each operand's positions among ordered categories, with -1 for null; nothing unless all have one."""
-    if not (order := _category_order(table, predicate)):
+    if not (order := shared_order(table, predicate)):
         return []
     ranks = {category: rank for rank, category in enumerate(order)} | {"": -1}
     operands = [list(map(normalize_text, each)) for each in operand_values(table, predicate)]
+    if predicate.has_constant and typed_operands(table, predicate):  # the constant "2" names the category 2.0
+        by_value = {value_key(category): category for category in order}
+        operands = [[by_value.get(value_key(value), value) for value in each] for each in operands]
     if not all(value in ranks for each in operands for value in each):
         return []
     return [np.array([ranks[value] for value in each]) for each in operands]
 
 
-def _category_order(table: Table, predicate: Predicate) -> tuple[str, ...] | None:
+def shared_order(table: Table, predicate: Predicate) -> tuple[str, ...] | None:
     """Return None unless the predicate orders categories, and no categories if their orders differ."""
     orders = {table.columns[each.column].categories for each in (predicate.left, predicate.right) if each.column >= 0}
     orders.discard(None)
@@ -193,7 +200,7 @@ def _category_order(table: Table, predicate: Predicate) -> tuple[str, ...] | Non
     return orders.pop() if len(orders) == 1 else ()
 
 
-def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]]:
+def normalizers(table: Table, predicate: Predicate, reading: Reading = FIRST_READING) -> list[Callable[[str], str]]:
     """Return for each operand the function that makes it comparable, or no functions to compare them as they are.
 
     Equality is that of the text within one column, and if a column has two spellings of a value, such as the versions
@@ -202,8 +209,8 @@ def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]
     if predicate.is_equality and predicate.left.column == predicate.right.column:
         return []
     operands = predicate.left, predicate.right
-    notations = _infer_notations(table, predicate)
-    functions = [_normalizer(table, predicate, *each) for each in zip(operands, notations, strict=True)]
+    notations = infer_notations(table, predicate)
+    functions = [normalizer(table, predicate, *each, reading) for each in zip(operands, notations, strict=True)]
     if predicate.is_equality:
         for function, values in zip(functions, operand_values(table, predicate), strict=True):
             if len(set(map(function, values))) < len(values):
@@ -211,11 +218,18 @@ def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]
     return functions
 
 
-def _normalizer(table: Table, predicate: Predicate, operand: Operand, notation: Notation) -> Callable[[str], str]:
-    by_text = notation.normalize if predicate.is_equality else notation.sort_key
+def normalizer(
+    table: Table, predicate: Predicate, operand: Operand, notation: Notation, reading: Reading
+) -> Callable[[str], str]:
+    """Return the function that makes one operand's values comparable."""
+    to_key = notation.normalize if predicate.is_equality else notation.sort_key
+
+    def by_text(value: str) -> str:
+        return to_key(respell(value, notation, reading, is_equality=predicate.is_equality))
+
     if _typed(table, operand) is None and operand.column >= 0:
         return by_text
-    typed, plain = typed_operands(table, predicate), Notation(".", in_utc=notation.in_utc)
+    typed, plain = typed_operands(table, predicate, reading), Notation(".", in_utc=notation.in_utc)
     if not typed and (operand.column < 0 or (predicate.is_equality and predicate.has_constant)):
         return by_text  # the constant is no value of the column's type, but may be a cell's spelling, such as "$5"
     if operand.column < 0:
@@ -225,72 +239,13 @@ def _normalizer(table: Table, predicate: Predicate, operand: Operand, notation: 
     return lambda cell: plain.normalize(values[cell]) if values.get(cell) else by_text(cell)
 
 
-def warn_of_guesses(table: Table, constraint: Constraint) -> None:
-    """Log a warning if a constraint orders values that are ambiguous, or that are compared as text despite digits."""
-    for predicate in (each for each in constraint.predicates if not each.is_equality):
-        for problem in _describe_guesses(table, predicate):
-            logging.getLogger("synod.datasets").warning("in the constraint %s, %s", constraint.text, problem)
-
-
-def _describe_guesses(table: Table, predicate: Predicate) -> Iterator[str]:
-    if category_ranks(table, predicate):
-        return
-    if (order := _category_order(table, predicate)) is not None:
-        with extra("data"):
-            from synod.datasets.content.tables.values import describe_unordered
-
-        others = (value for each in operand_values(table, predicate) for value in each if value and value not in order)
-        yield describe_unordered(next(others, ""), order)
-    readings = list(_readings(table, predicate))
-    if guess := next((each for each in readings if each.is_guess), None):
-        yield (
-            f"{guess.text!r} is ambiguous, and is read as {guess.key}. If that is wrong, publish the table with the "
-            "option decimal (--decimal), write a constant with its column's decimal mark, or write dates as YYYY-MM-DD"
-        )
-    if (unordered := find_unordered([each.key for each in readings])) is not None:
-        yield (
-            f"{readings[unordered].text!r} is compared as text, because it is not a plain number or date. The rows "
-            "that are reported may be wrong"
-        )
-
-
-class _Reading(NamedTuple):
-    """A text, and the sort key that it was parsed to."""
-
-    text: str
-    key: str
-    is_guess: bool
-
-
-def _readings(table: Table, predicate: Predicate) -> Iterator[_Reading]:
-    """Yield what an ordering compares by its text. If the reader has typed the cells, that is only a constant."""
-    typed, notations = typed_operands(table, predicate), _infer_notations(table, predicate)
-    for side, operand in enumerate((predicate.left, predicate.right)):
-        if typed and operand.column >= 0:
-            continue
-        normalize = _normalizer(table, predicate, operand, notations[side])
-        if operand.column < 0:
-            value = operand.constant
-            key = normalize(value)
-            # A constant is written for its column, but may have been typed with a decimal point.
-            if re.fullmatch(r"[+-]?\d+\.\d+", value) and (number := number_of_key(key)) is not None:
-                yield _Reading(value, key, not math.isclose(number, float(value), rel_tol=ROUNDING_MAX))
-            else:
-                yield _Reading(value, key, notations[side].is_ambiguous(value))
-        else:
-            column = table.columns[operand.column]
-            for value in compress(column.values, ~column.is_null):
-                # That two columns share a notation is only a guess.
-                yield _Reading(value, normalize(value), column.typed is None and column.notation.is_ambiguous(value))
-
-
 def operand_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
     """Return the distinct values of each of a predicate's operands."""
     operands = predicate.left, predicate.right
     return [table.columns[each.column].values if each.column >= 0 else (each.constant,) for each in operands]
 
 
-def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
+def infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
     """Return each operand's notation. A constant, or a column that does not show its own, has that of the other."""
     left, right = (_own_notation(table, each) for each in (predicate.left, predicate.right))
     in_utc = all(_has_zones(table, each) for each in (predicate.left, predicate.right))
@@ -310,7 +265,7 @@ def _own_notation(table: Table, operand: Operand) -> Notation:
         return Notation()
     column = table.columns[operand.column]
     if column.typed is None:
-        return column.notation
+        return replace(column.notation, day_first=column.day_first)
     notation = column.typed.notation
     return notation if column.typed.is_spelt or not notation.decimal else Notation(".")
 
@@ -319,7 +274,7 @@ def _has_zones(table: Table, operand: Operand) -> bool:
     if (typed := _typed(table, operand)) is not None:
         return typed.has_zone
     values = (operand.constant,) if operand.column < 0 else table.columns[operand.column].values
-    first = next(filter(None, map(parse_time, values)), None)
+    first = next(filter(None, (parse_time(respell(each, Notation(), FIRST_READING)) for each in values)), None)
     return first is not None and first.tzinfo is not None
 
 
@@ -397,7 +352,7 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
 def _compare(table: Table, predicate: Predicate, left: Objects, right: Objects) -> Bits:
     name = predicate.name
     if category_ranks(table, predicate):
-        ranks = {category: str(rank) for rank, category in enumerate(_category_order(table, predicate) or ())}
+        ranks = {category: str(rank) for rank, category in enumerate(shared_order(table, predicate) or ())}
         pairs = zip(left, right, strict=True)
         return np.array([_ordered(name, ranks.get(a, ""), ranks.get(b, "")) for a, b in pairs], dtype=bool)
     if functions := [np.frompyfunc(functools.cache(each), 1, 1) for each in normalizers(table, predicate)]:

@@ -17,6 +17,7 @@ from synod.datasets.content.storage.sources import local_path
 from synod.datasets.detection.findings import Finding, Findings
 from synod.datasets.detection.matching import Match, match_rows
 from synod.datasets.detection.table import Ints, TableError
+from synod.datasets.detection.violations import Undecided
 from synod.datasets.reports import publish_report, shorten
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ DETAILED_CELLS: Final = 50
 
 VIOLATIONS_MAX: Final = 100
 VIOLATING_ROWS_MAX: Final = 100
+REASON_CHARACTERS_MAX: Final = 300
 
 _log = logging.getLogger("synod.datasets")
 
@@ -128,6 +130,7 @@ def annotation_properties(findings: Findings, limit: int = CELLS_MAX, *, rows: I
                 "count": len(each.rows),
                 "rows": sorted(map(number, each.rows))[:VIOLATING_ROWS_MAX],
             }
+            | ({"undecided": each.reason[:REASON_CHARACTERS_MAX]} if isinstance(each, Undecided) else {})
             for each in findings.violations[:VIOLATIONS_MAX]
         ],
     }

@@ -34,6 +34,8 @@ KEY_DIGITS: Final = 12
 _UNIT: Final = re.compile(r"\s?[%$\u20ac\u00a3\u00a5]\s?")
 _DATE: Final = re.compile(r"(?i)(\d\d?)([./-])(\d\d?)\2(\d{4})(?:,? (\d\d?):(\d\d)(:\d\d)?(?:\s?([ap])m)?)?")
 _YEAR_FIRST: Final = re.compile(r"(\d{4})([./-])(\d\d?)\2(\d\d?)([ T]\d\d:.+)?")
+_NANOSECONDS: Final = re.compile(r":\d\d\.\d{6}(\d{0,2}[1-9])")
+"""The digits of a time that Python drops."""
 _MONTH: Final = re.compile(r"(?i)(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?[ -]\d")
 _SORTABLE: Final = re.compile(r"\d{4}[-/]\d\d(?!\d)|\d\d:\d\d(:\d\d)?$")
 """Dates and times whose order is that of their text."""
@@ -70,6 +72,11 @@ class Notation:
             decimal = "," if any("," in value and _NUMBERS[","].fullmatch(value) for value in floats) else "."
         return cls(decimal, day_first, floats=floats)
 
+    @staticmethod
+    def reads_date(value: str) -> bool:
+        """Return True for a date that `normalize` knows. Constraints read more, through `date_readings`."""
+        return bool(_DATE.fullmatch(value) or parse_time(value))
+
     def match_number(self, value: str) -> re.Match[str] | None:
         """Split a number into its parts. The other decimal mark is tried if the column's does not fit."""
         has_decimal_comma = "," in value if value in self.floats else self.decimal == ","
@@ -104,6 +111,8 @@ class Notation:
         if self.in_utc and time.tzinfo is not None:
             with suppress(OverflowError):  # the first or last day that Python can represent
                 time = time.astimezone(UTC)
+        if nanoseconds := _NANOSECONDS.search(value):
+            return time.replace(tzinfo=None).isoformat(" ", "microseconds") + nanoseconds[1]
         return str(time.replace(tzinfo=None)).removesuffix(" 00:00:00")
 
     def sort_key(self, value: str) -> str:

@@ -75,7 +75,13 @@ def _with_file_values(table: Table, stored: Any, options: ReadOptions, warn: War
         table = replace(table, columns=tuple(_with_placeholders(each, options) for each in table.columns))
     else:
         table = with_arrow_values(table, stored)
-    if not options.types or find_spec("pyarrow") is None:
+    if unknown := [name for name in options.types if normalize_text(name) not in table.names]:
+        warn(f"the option types names the column {unknown[0]!r}, and is ignored: there are {', '.join(table.names)}")
+    if not options.types:
+        return table
+    if find_spec("pyarrow") is None:
+        if any(map(is_parsed_type, options.types.values())):
+            warn("constraints ignore the declared formats of numbers and dates, which need the package extra data")
         return table
     with extra("data"):
         from synod.datasets.detection.typed_columns import with_declared_values

@@ -33,14 +33,19 @@ DOUBLE_DIGITS: Final = 15
 def with_values(column: Column, cells: Any, version: Any = None, name: str = "", *, is_spelt: bool = False) -> Column:
     """Add what the reader made of a column. ``cells`` is its chunked array, which ``version`` has under ``name``."""
     kind = value_type(cells.type)
-    if is_ordered(cells.type) and is_text(kind):
+    order = None
+    if is_ordered(cells.type):
         order = category_order(cells.chunks) if version is None else version._categories(name)
+    if order is not None and is_text(kind):
         column = replace(column, categories=tuple(map(normalize_text, order)))
     if not family_of(kind) and not (is_spelt and cells.null_count):
         return column
     rows = np.empty(len(column.values), np.int64)
     rows[column.codes] = np.arange(len(column.codes))  # equal texts have equal values, so any of their rows will do
     values = plain_values(cells).take(rows).combine_chunks()
+    if order and family_of(kind) and list(order) != sorted(order):  # such as the grades 5 < 4 < 3
+        spellings = dict(zip(values.to_pylist(), column.values, strict=True))
+        column = replace(column, categories=tuple(spellings.get(each, str(each)) for each in order))
     parsed_type = ""
     if version is not None:
         table, own_name = version._origin(name)

@@ -10,7 +10,16 @@ Files are described by the manifest, and are not read. Both functions need the e
 from synod.datasets.exploration.comparison import diff
 from synod.datasets.exploration.lineage import record
 from synod.datasets.exploration.profiling import profile
-from synod.datasets.exploration.results import ColumnProfile, Diff, Duplicate, Overlap, Profile, Sample, SampleChange
+from synod.datasets.exploration.results import (
+    ColumnDrift,
+    ColumnProfile,
+    Diff,
+    Duplicate,
+    Overlap,
+    Profile,
+    Sample,
+    SampleChange,
+)
 
 __all__ = [
     "profile",
@@ -19,6 +28,7 @@ __all__ = [
     "Profile",
     "ColumnProfile",
     "Diff",
+    "ColumnDrift",
     "SampleChange",
     "Overlap",
     "Duplicate",

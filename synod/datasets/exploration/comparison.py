@@ -1,16 +1,17 @@
-"""`diff`: the samples, columns and files that differ between two versions.
+"""`diff`: the samples, columns, distributions and files that differ between two versions.
 
 Only each sample's key and a 64-bit hash of each of its cells are kept. The examples are read in a second pass.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from replica.extras import extra
 from synod.datasets.content import ContentError, Data, WrongKey
+from synod.datasets.content.manifest import PATH
 from synod.datasets.content.storage.sources import names_directory
 from synod.datasets.exploration.results import Diff, SampleChange
 
@@ -38,8 +39,9 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         ContentError: The data cannot be read, or only one version is a table.
     """
     with extra("data"):
-        from synod.datasets.exploration.overlap import find_moved, find_shared
-        from synod.datasets.exploration.sample_table import SampleTable
+        from synod.datasets.exploration.drift import measure_drift
+        from synod.datasets.exploration.row_numbers import find_row_numbers
+        from synod.datasets.exploration.sample_table import DIGEST, SampleTable
         from synod.datasets.exploration.workspace import open_workspace
 
     if examples < 0:
@@ -62,11 +64,11 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
                 raise WrongKey(f"two samples of {repeating} have the same {' and '.join(keys)}: choose another key")
             keys = []
         counts, found = comparison.by_key(keys, examples) if keys else comparison.by_content(examples)
-        overlaps: dict[str, Any] = {}
-        if content := _intersection(new.content(), old.content()):
-            overlaps["shared_before"], _ = find_shared(space, old, content, 0)
-            overlaps["shared_after"], overlaps["leaked_samples"] = find_shared(space, new, content, examples)
-            overlaps["moved"], overlaps["moved_samples"] = find_moved(space, old, new, content, examples)
+        row_numbers = [find_row_numbers(space, each, common) for each in (old, new)]
+        overlaps = _find_overlaps(space, old, new, {*row_numbers[0], *row_numbers[1]}, examples)
+        growing = {*keys, *_intersection(*row_numbers)}
+        measured = [name for name in common if new.unit == "rows" or name not in {PATH, DIGEST}]
+        drift = measure_drift(space, old, new, measured, growing)
     return Diff(
         before=before.name,
         after=after.name,
@@ -75,10 +77,34 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         key=tuple(keys),
         files=_compare_files(before, after),
         examples=_read_examples(old, new, found),
+        drift=drift,
         **counts,
         **overlaps,
         **_compare_schemas(old.schema, new.schema),
     )
+
+
+def _find_overlaps(
+    space: Workspace, old: SampleTable, new: SampleTable, row_numbers: Collection[str], limit: int
+) -> dict[str, Any]:
+    """Return the fields of `Diff` about the samples that splits share or exchange."""
+    from synod.datasets.exploration.overlap import find_moved, find_shared
+    from synod.datasets.exploration.row_numbers import without_row_numbers
+
+    content = _intersection(new.content(), old.content())
+    if not content or not (old.splits or new.splits):
+        return {}
+    compared = without_row_numbers(content, row_numbers)
+    found: dict[str, Any] = {"row_number_columns": tuple(name for name in content if name not in compared)}
+    found["shared_before"], _ = find_shared(space, old, compared, 0)
+    found["shared_after"], found["leaked_samples"] = find_shared(space, new, compared, limit)
+    found["moved"], found["moved_samples"] = find_moved(space, old, new, compared, limit)
+    empty = [each.empty_by_split(compared) for each in (old, new)]
+    found["empty_columns"] = {
+        split: tuple(name for name in compared if any(name in each.get(split, ()) for each in empty))
+        for split in empty[0] | empty[1]
+    }
+    return found
 
 
 def _intersection(names: Sequence[str], others: Sequence[str]) -> list[str]:

@@ -17,7 +17,7 @@ BYTES_MAX: Final = 200 << 10
 """A metadata object is limited to 256 KiB."""
 
 NAMED_MAX: Final = 100
-"""The duplicates of each kind that an abridged result names."""
+"""The duplicates of each kind that an abridged result names, and the columns whose drift it gives."""
 
 _NAMES: Final = {Profile: "profile", Diff: "diff"}
 
@@ -55,6 +55,8 @@ def _abridged(result: Profile | Diff) -> Iterator[Profile | Diff]:
     leaked = result.leaked_samples[:NAMED_MAX]
     if isinstance(result, Diff):
         result = replace(result, leaked_samples=leaked, moved_samples=result.moved_samples[:NAMED_MAX])
+        if len(result.drift) > NAMED_MAX:
+            yield (result := replace(result, drift=result.drift[:NAMED_MAX]))
         yield replace(result, examples=())
         yield replace(result, examples=(), leaked_samples=(), moved_samples=())
         return

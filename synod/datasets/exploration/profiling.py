@@ -42,6 +42,7 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
     with extra("data"):
         from synod.datasets.exploration.column_groups import column_groups
         from synod.datasets.exploration.overlap import SplitContents, find_shared
+        from synod.datasets.exploration.row_numbers import find_row_numbers, without_row_numbers
         from synod.datasets.exploration.sample_table import SampleTable
         from synod.datasets.exploration.workspace import open_workspace
 
@@ -55,7 +56,9 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         whole = SplitContents(space, "whole", {"": samples}, content, other=schema)
         duplicates, duplicate_samples = whole.duplicates(examples)
         space.drop(whole.table)
-        shared, leaked_samples = find_shared(space, samples, content, examples)
+        row_numbers = find_row_numbers(space, samples, content) if len(samples.splits) > 1 else []
+        compared = without_row_numbers(content, row_numbers)
+        shared, leaked_samples = find_shared(space, samples, compared, examples)
         classes, label_counts = {}, {}
         for name, split in {"": samples, **samples.splits}.items() if label else ():
             classes[name], label_counts[name] = _count_classes(space, split, label)
@@ -73,7 +76,8 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         duplicate_samples=duplicate_samples,
         leaked_samples=leaked_samples,
         label_counts=label_counts,
-        empty_columns=samples.empty_by_split(content),
+        empty_columns=samples.empty_by_split(compared),
+        row_number_columns=tuple(name for name in content if name not in compared),
     )
 
 

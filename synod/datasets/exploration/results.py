@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
 from synod.datasets.content.manifest import PATH
 
 Unit = Literal["rows", "files"]
+
+DRIFT_MIN: Final = 0.1
+"""A smaller distance is not reported as drift, however many rows show it."""
 
 
 class ColumnProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +91,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """By split, the sum of all classes. It exceeds the samples if each has a list of labels, as for its boxes."""
     empty_columns: dict[str, tuple[str, ...]] = {}
     """By split, the columns that only other splits have values in. It is compared with them without these columns."""
+    row_number_columns: tuple[str, ...] = ()
+    """The columns that only number the rows. Splits are compared without them."""
 
 
 class SampleChange(msgspec.Struct, frozen=True):
@@ -97,6 +102,34 @@ class SampleChange(msgspec.Struct, frozen=True):
     """None if the sample was added."""
     after: dict[str, str | None] | None
     """None if the sample was removed."""
+
+
+class ColumnDrift(msgspec.Struct, frozen=True, kw_only=True):
+    """How the distribution of a column differs between two versions."""
+
+    name: str
+    distance: float | None
+    """From 0 to 1: the largest difference in the share of some range or set of values. None if a version has no value
+    to compare, or if the column holds bytes, lists or records."""
+    noise: float = 0.0
+    """The distance that two random samples of one distribution, of these sizes, can have by chance."""
+    missing: tuple[float, float]
+    """The share of missing values, before and after."""
+    grows: bool = False
+    """True for a key, a row number or a time, whose distribution moves whenever rows are appended."""
+    summary: str = ""
+    """What has moved, such as ``median 12.2 -> 17.8``; empty unless `distance` exceeds `noise`."""
+    shares: tuple[tuple[str, float, float], ...] = ()
+    """For a column that `has_drifted`, a few ranges or values, each with its share before and after."""
+
+    def exceeds(self, limit: float) -> bool:
+        """Return True if the distance is above a limit, and cannot be explained by chance."""
+        return self.distance is not None and self.distance > max(limit, self.noise)
+
+    @property
+    def has_drifted(self) -> bool:
+        """True if the distance `exceeds` `DRIFT_MIN`."""
+        return self.exceeds(DRIFT_MIN)
 
 
 class Diff(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,3 +161,14 @@ class Diff(msgspec.Struct, frozen=True, kw_only=True):
     """The first samples of each overlap in `shared_after`."""
     moved_samples: tuple[Duplicate, ...] = ()
     """The same for `moved`. The originals are in the earlier version."""
+    empty_columns: dict[str, tuple[str, ...]] = {}
+    """As in `Profile`, for the splits of both versions."""
+    row_number_columns: tuple[str, ...] = ()
+    """As in `Profile`."""
+    drift: tuple[ColumnDrift, ...] = ()
+    """Of each column that both versions have. Those that have drifted come first, the farthest at the top."""
+
+    @property
+    def counts(self) -> tuple[int, int]:
+        """The number of samples before and after."""
+        return self.removed + self.changed + self.unchanged, self.added + self.changed + self.unchanged

@@ -16,6 +16,7 @@ from synod.datasets.content.tables.joins import SPLIT_COLUMNS
 from synod.datasets.content.tables.values import has_values
 from synod.datasets.exploration.column_groups import column_groups
 from synod.datasets.exploration.results import Sample, Unit
+from synod.datasets.missing_values import MISSING
 from synod.datasets.reports import shorten
 
 DIGEST: Final = "file digest"
@@ -32,6 +33,11 @@ class SampleTable:
         self.data = data
         self.unit: Unit = "rows" if data.is_table else "files"
         self._sections = data._sections()
+
+    @functools.cached_property
+    def count(self) -> int:
+        """The number of samples."""
+        return sum(map(len, self._sections))
 
     @functools.cached_property
     def _files(self) -> Any:
@@ -82,12 +88,12 @@ class SampleTable:
 
     @functools.cached_property
     def empty_columns(self) -> set[str]:
-        """The columns without any value, such as the target that a test file lacks."""
+        """The columns with no value but placeholders, such as a target that a test file lacks or fills with ``?``."""
         found: set[str] = set()
         for group in column_groups(self.schema.names) if self.is_columnar else [self.schema.names]:
             empty = group
             for batch in self.batches(group):
-                empty = [name for name in empty if not has_values(batch.column(name))]
+                empty = [name for name in empty if not has_values(batch.column(name), MISSING)]
                 if not empty:
                     break
             found.update(empty)

@@ -56,7 +56,7 @@ class Workspace:
             self._connection.unregister("batch")
 
         execute(f"CREATE TABLE IF NOT EXISTS {table} AS", pa.schema(map(samples.schema.field, distinct)).empty_table())
-        for chunk in _coalesced(self._batches(samples, distinct)):
+        for chunk in _coalesced(self.batches(samples, distinct)):
             execute(f"INSERT INTO {table}", chunk)
             count += len(chunk)
             pa.default_memory_pool().release_unused()
@@ -80,7 +80,8 @@ class Workspace:
         for table in tables:
             self.rows(f"DROP TABLE {table}")
 
-    def _batches(self, samples: SampleTable, columns: Sequence[str]) -> Iterator[Any]:
+    def batches(self, samples: SampleTable, columns: Sequence[str]) -> Iterator[Any]:
+        """Yield some columns of all samples. A wide table of text is parsed only once."""
         if samples.is_columnar or len(samples.schema) <= COLUMNS_MAX or not columns:
             return samples.batches(columns)
         if samples not in self._spills:
@@ -88,7 +89,7 @@ class Workspace:
         return self._spills[samples].batches(columns)
 
     def _column(self, batch: Any, name: str) -> Any:
-        column = _supported(batch.column(name))
+        column = plain_column(batch.column(name))
         if name in self._common_types:
             with suppress(pa.ArrowException):  # a lossy cast would hide a change
                 return column.cast(self._common_types[name])
@@ -213,7 +214,8 @@ def plain_type(kind: Any) -> Any:
     return pa.float64() if pa.types.is_float16(kind) or pa.types.is_decimal256(kind) else kind
 
 
-def _supported(column: Any) -> Any:
+def plain_column(column: Any) -> Any:
+    """Convert a column to its `plain_type`, and make NaN null."""
     return plain_values(column if (kind := plain_type(column.type)) == column.type else column.cast(kind))
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from replica.text.asset_names import looks_like_version, part_name, rename_asset, split_name, without_model_version
+from replica.text.asset_names import looks_like_version, part_name, rename_asset, split_name, without_version
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -27,7 +27,8 @@ OTHER_SYNTAXES = {
     ("text", "parts", "renamed", "part", "series", "is_version"),
     [
         ("net@3", ("net", "3"), "new@3", "net", "net", True),
-        ("net@1.2.0", ("net", "1.2.0"), "new@1.2.0", "net", "net@1.2.0", True),
+        ("net@1.2.0", ("net", "1.2.0"), "new@1.2.0", "net", "net", True),
+        ("net@draft-7", ("net", "draft-7"), "new@draft-7", "net", "net", False),
         ("net@latest", ("net", "latest"), "new@latest", "net", "net@latest", True),
         ("net@best", ("net", "best"), "new@best", "net", "net@best", False),
         ("net@eu@3", ("net@eu", "3"), "net@eu@3", "net", "net@eu", True),
@@ -41,7 +42,7 @@ def test_a_name_is_taken_apart(text, *, parts, renamed, part, series, is_version
     assert split_name(text) == parts
     assert rename_asset(text, {"net": "new"}) == renamed
     assert part_name(text) == part
-    assert without_model_version(text) == series
+    assert without_version(text) == series
     assert looks_like_version(text) == is_version
 
 

@@ -24,8 +24,10 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.files.file_locks import lock_if_supported
+from replica.text.asset_names import split_name, without_version
 from synod.datasets.content.cache import Cache
 from synod.datasets.content.errors import UnsafeName, WriteFailed
 from synod.datasets.content.manifest import File
@@ -203,7 +205,7 @@ class UserTarget:
                 encoded = os.getxattr(self.root, RECEIPT_ATTRIBUTE)
         try:
             entries = msgspec.json.decode(zlib.decompress(encoded), type=list[ReceiptEntry])
-            return [entry for entry in entries if check_name(entry.name)]
+            return [_upgrade(each) for each in entries if check_name(each.name)]
         except (zlib.error, msgspec.DecodeError, UnsafeName):
             return []  # every file then counts as the user's
 
@@ -219,6 +221,12 @@ class UserTarget:
             self._cache.keep_note(f"{RECEIPT_ATTRIBUTE} {self.root}", encoded)
         except OSError as error:
             _log.warning("cannot record the download in the cache: %s", error)
+
+
+def _upgrade(entry: ReceiptEntry) -> ReceiptEntry:
+    """Up to release 0.10.0, a series lacked only a model's version, and kept that of a data set or a draft."""
+    is_current = split_name(entry.series).suffix.isdecimal()  # the name of a model may end in @3 itself
+    return entry if is_current else replace(entry, series=without_version(entry.series))
 
 
 @contextmanager

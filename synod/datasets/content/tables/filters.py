@@ -12,16 +12,17 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
-import pyarrow.parquet as pq
 
 from synod.datasets.content.errors import ContentError, warn_about
-from synod.datasets.content.tables.filter_values import read_members, read_value
-from synod.datasets.content.tables.values import describe_unordered, is_ordered
+from synod.datasets.content.tables.date_order import DateTerm, date_terms
+from synod.datasets.content.tables.discrete_values import RELATIONS
+from synod.datasets.content.tables.filter_values import column_of, compare, read_members
+from synod.datasets.content.tables.values import describe_unordered, is_ordered, is_text, value_type
 
 Categories = Callable[[str], tuple[Any, ...]]
 """Returns the `category_order` of a column."""
 
-_ORDERINGS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_ORDERINGS: Final = {"<", "<=", ">", ">="}
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -30,38 +31,64 @@ class Condition:
 
     expression: Any
     columns: set[str]
+    date_terms: tuple[DateTerm, ...] = ()
+    """Where it compares text with text that spells a date."""
 
 
 def parse_filters(filters: Any, schema: Any, categories: Categories) -> list[Condition]:
-    """Return the conditions of a filter, validated against a schema. Raises `ContentError`."""
-    expressions = _expressions(filters, functools.partial(_comparison, schema=schema, categories=categories))
-    return [Condition(each, referenced_columns(each, schema)) for each in expressions]
-
-
-def _expressions(filters: Any, convert: Callable[[Any], Any]) -> list[Any]:
-    """Split a filter into conjuncts, so that each can be pushed down separately."""
+    """Return the conjuncts of a filter, so that each can be pushed down separately. Raises `ContentError`."""
     if filters is None:
         return []
     if isinstance(filters, pc.Expression):
         if re.search(r"[=<>] null(\[[^ ]*\])?\)", str(filters)):
             warn_about(f"the filter {filters}", "a comparison with None matches no row: use is_null() or is_valid()")
-        return [filters]
-    terms = [filters] if isinstance(filters, tuple) else list(filters)
-    _warn_of_string_sets(terms)
+        return [Condition(filters, referenced_columns(filters, schema))]
     try:
-        if all(isinstance(term, tuple) for term in terms):
-            return [convert(term) for term in terms]
-        if not all(map(len, terms)):
-            raise ValueError("an alternative is empty")
-        alternatives = [terms] if isinstance(terms[0][0], str) else terms
-        conjunctions = (functools.reduce(operator.and_, map(convert, each)) for each in alternatives)
-        return [functools.reduce(operator.or_, conjunctions)]
+        alternatives = _alternatives(filters)
+        conjuncts = [[[term]] for term in alternatives[0]] if len(alternatives) == 1 else [alternatives]
+        return [_condition(each, schema, categories) for each in conjuncts]
     except ContentError:
         raise
-    except (ValueError, TypeError, pa.ArrowInvalid) as error:
+    except (ValueError, TypeError, OverflowError, pa.ArrowException) as error:
         raise ContentError(
             f'filters must be an Arrow expression or a list such as [("city", "==", "Oslo")]: {error}'
         ) from None
+
+
+def _is_term(part: Any) -> bool:
+    """Return True for a column, a relation and a value. The column of a nested field is a tuple of names."""
+    return isinstance(part, list | tuple) and len(part) == 3 and isinstance(part[1], str)
+
+
+def _alternatives(filters: Any) -> list[list[Any]]:
+    """Return a filter in disjunctive normal form: groups of terms, one of which must hold as a whole."""
+    parts = [filters] if _is_term(filters) else list(filters)
+    _warn_of_string_sets(parts)
+    if all(_is_term(each) or isinstance(each, tuple) for each in parts):
+        if len(parts) > 1 and not any(map(_is_term, parts)):
+            # pandas and pyarrow take [(a, b), (c, d)] for alternatives. Released programs may rely on this meaning.
+            warn_about("the filter", "all of its tuples of terms must hold. To select rows that match any, use lists")
+        return [[term for each in parts for term in _terms(each)]]
+    return [_terms(each) for each in parts]
+
+
+def _terms(group: Any) -> list[Any]:
+    if _is_term(group):
+        return [group]
+    if isinstance(group, str) or not len(group):
+        raise ValueError(f"{group!r} is neither a term nor a list of terms")
+    return [term for each in group for term in _terms(each)]
+
+
+def _condition(alternatives: list[list[Any]], schema: Any, categories: Categories) -> Condition:
+    conjunctions = (
+        functools.reduce(operator.and_, (_comparison(term, schema, categories) for term in terms))
+        for terms in alternatives
+    )
+    expression = functools.reduce(operator.or_, conjunctions)
+    texts = {field.name for field in schema if is_text(value_type(field.type)) and not is_ordered(field.type)}
+    dates = (each for terms in alternatives for term in terms if str(term[0]) in texts for each in date_terms(*term))
+    return Condition(expression, referenced_columns(expression, schema), tuple(dates))
 
 
 def _comparison(term: Any, schema: Any, categories: Categories) -> Any:
@@ -72,28 +99,31 @@ def _comparison(term: Any, schema: Any, categories: Categories) -> Any:
     if relation in {"in", "not in"}:
         is_in = _membership(name, value, field)
         return is_in if relation == "in" else ~is_in
+    if relation not in RELATIONS:
+        raise ValueError(f"{relation!r} is none of the operators {', '.join(RELATIONS)}, in and not in")
     if _is_missing(value):
-        if relation in {"=", "==", "!="}:
-            is_null = pc.field(name).is_null(nan_is_null=True)
+        is_null = column_of(name, field).is_null(nan_is_null=True)
+        if relation not in _ORDERINGS:
             return ~is_null if relation == "!=" else is_null
         warn_about(f"the filter on {name!r}", f"no value is less or greater than {value}: use == or !=")
-        return pq.filters_to_expression([term])
+        return is_null & ~is_null
     if relation in _ORDERINGS and is_ordered(field.type) and not isinstance(value, pc.Expression | pa.Scalar):
         order = categories(name)
         if value in order:
             bound = order.index(value)
-            chosen = [each for rank, each in enumerate(order) if _ORDERINGS[relation](rank, bound)]
+            chosen = [each for rank, each in enumerate(order) if RELATIONS[relation](rank, bound)]
             return pc.field(name).isin(pa.array(chosen, field.type.value_type))
         warn_about(f"the filter on {name!r}", describe_unordered(value, order))
-    return pq.filters_to_expression([(name, relation, read_value(value, field))])
+    return compare(name, relation, value, field)
 
 
 def _membership(name: Any, values: Any, field: Any) -> Any:
+    column = column_of(name, field)
     if not isinstance(values, list | tuple | set) or not any(map(_is_missing, values)):
-        return pc.field(name).isin(read_members(values, field))
+        return column.isin(read_members(values, field))
     present = [each for each in values if not _is_missing(each)]
-    is_null = pc.field(name).is_null(nan_is_null=True)
-    return is_null | pc.field(name).isin(read_members(present, field)) if present else is_null
+    is_null = column.is_null(nan_is_null=True)
+    return is_null | column.isin(read_members(present, field)) if present else is_null
 
 
 def _is_missing(value: Any) -> bool:
@@ -134,5 +164,11 @@ def filter_batch(batch: Any, condition: Any) -> Any:
     """Return the rows of a batch that satisfy a condition; all rows if it is None."""
     if condition is None:
         return batch
-    found = pa.Table.from_batches([batch]).filter(condition).combine_chunks().to_batches()
+    try:
+        found = pa.Table.from_batches([batch]).filter(condition).combine_chunks().to_batches()
+    except pa.ArrowException as error:
+        raise ContentError(
+            f"the filter {condition} cannot be applied to these values: {error}. Cast its column and its value to one "
+            'type, or write it as a term such as [("size", ">", 1e7)], whose value is read as the type of its column'
+        ) from None
     return found[0] if found else batch.slice(0, 0)

@@ -171,13 +171,37 @@ class Table:
                 with self._reading(index):
                     values = self._partition_scalars(index) | dict.fromkeys(by_file, pa.scalar(self._files[index].name))
                     values = {name: value for name, value in values.items() if name in needed}
-                    for read in self._connector.batches(index, stored, pushed):
+                    for read in self._read_file(index, stored, pushed):
                         batch = self._convert_declared(read)
                         for name, column in _repeated(values, len(read)).items():
                             batch = batch.append_column(name, column)
                         yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
         finally:
             self._expect(())
+
+    def _read_file(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
+        """Yield a file's batches. If Arrow fails, find out whether the file or the condition is at fault."""
+        has_yielded = False
+        try:
+            for batch in self._connector.batches(index, columns, condition):
+                has_yielded = True
+                yield batch
+        except pa.ArrowException:
+            if condition is None:
+                raise
+            if not has_yielded:  # the caller applies the condition, which may fail only on Parquet's statistics
+                yield from self._connector.batches(index, columns, None)
+                return
+            for batch in self._connector.batches(index, columns, None):
+                filter_batch(batch, condition)
+            raise
+
+    def cells(self, name: str, members: Sequence[int] | None = None) -> Iterator[Any]:
+        """Yield a column's cells. Of a partition column, yield one for each file, and open none."""
+        if name not in self._partitions:
+            yield from (batch.column(0) for batch in self.batches([name], members=members))
+        elif chosen := range(len(self._files)) if members is None else members:
+            yield pa.array([self._partition_scalars(index)[name] for index in chosen])
 
     def _convert_declared(self, batch: Any) -> Any:
         """Convert the declared columns that the connector has read as another type."""

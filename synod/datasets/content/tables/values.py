@@ -44,11 +44,12 @@ def plain_values(cells: Any) -> Any:
     return cells
 
 
-def has_values(cells: Any) -> bool:
-    """Return True unless every cell is missing: null, NaN or blank text."""
+def has_values(cells: Any, placeholders: Iterable[str] = ()) -> bool:
+    """Return True unless every cell is missing: null, NaN, blank text or one of the ``placeholders``."""
     cells = plain_values(cells)
     if is_text(cells.type):
-        return bool(pc.any(pc.not_equal(pc.utf8_trim_whitespace(cells), "")).as_py())
+        missing = pa.array(["", None, *placeholders], cells.type)
+        return bool(pc.any(pc.invert(pc.is_in(pc.utf8_trim_whitespace(cells), missing))).as_py())
     return bool(cells.null_count < len(cells))
 
 

@@ -123,3 +123,10 @@ def test_a_file_that_does_not_fit_its_declared_type_warns(tmp_path):
     (path := tmp_path / "t.csv").write_text("n,the x\n1,01/02/2024\n2,02/13/2024\n")
     with pytest.warns(DataWarning, match=r"'the x'.*02/13/2024.*declared type is ignored"):
         read_table(path, {"types": {"the x": "%d/%m/%Y"}})
+
+
+@pytest.mark.parametrize(("predicate", "rows"), [("EQ", (1, 2)), ("IQ", (0,))])
+def test_nan_finds_the_missing_floats_of_a_file_and_of_its_version(directory, predicate, rows):
+    data = directory({"t.parquet": {"x": [0.5, float("nan"), None]}})
+    for source in (data, f"{data.artifact.uri}t.parquet"):
+        assert [each.rows for each in check_constraints(source, [f"t1&{predicate}(t1.x,'nan')"]).violations] == [rows]

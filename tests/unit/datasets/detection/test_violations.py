@@ -129,7 +129,7 @@ def test_numbers_dates_and_truth_values_are_compared_by_value(cells, text, rows)
         (["12 oz", "8 oz"], "'12 oz' is compared as text"),
         (["1/2/2024", "3/4/2024"], "'1/2/2024' is ambiguous, and is read as 2024-01-02"),
         (["1,200", "950"], "'1,200' is ambiguous, and is read as 1200"),
-        (["Jan 5, 2024", "Feb 1, 2024"], "'Jan 5, 2024' is compared as text"),
+        (["Jan 2024", "Feb 2024"], "'Jan 2024' is compared as text"),
         (["EUR 5", "100"], "'EUR 5' is compared as text"),
         (["A01", "A02"], None),
         (["2024-01-02", "NA"], None),

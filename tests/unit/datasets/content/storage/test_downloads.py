@@ -4,6 +4,8 @@ import errno
 import fcntl
 import os
 import shutil
+import subprocess
+import sys
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,11 +13,13 @@ import fsspec
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
+import synod
 from synod.datasets.content import Cache, NoData, WriteFailed, download, upload
 from synod.datasets.content.reading.download_target import staging_directory
 from synod.datasets.content.storage.listing import list_files
 from synod.datasets.content.storage.sources import Source
 from tests.support.file_names import contents, make
+from tests.support.releases import RELEASE_0_10, environment_of, released_sources
 
 pytestmark = pytest.mark.heavy
 
@@ -167,3 +171,38 @@ def test_a_shared_readme_licence_or_dotfile_does_not_replace_another_download(ve
     if kept:  # each is still replaced by its own next version, and by nothing else
         assert contents(weights(target)) == {"vocabulary": b"v", "weights.bin": b"w", shared: b"1"}
         assert contents(version("weights@2", {"new.bin": b"n"})(target)) == {"vocabulary": b"v", "new.bin": b"n"}
+
+
+PARTS = {"part-0": b"0", "part-1": b"1"}
+
+
+@pytest.mark.parametrize("labels", [("d@1.0.0", "d@1.1.0"), ("d@draft-7", "d@2.0.0"), ("d@1.0.0", "d@draft-9")])
+def test_every_kind_of_version_replaces_one_that_it_does_not_overwrite(version, tmp_path, labels):
+    target = make(version(labels[0], PARTS | {"part-2": b"2", "edited": b"e"})(tmp_path / "out"), {"edited": b"mine"})
+    version("other@1.0.0", {"other": b"o"})(target)
+    assert contents(version(labels[1], PARTS)(target)) == PARTS | {"edited": b"mine", "other": b"o"}
+
+
+PUBLISH_AND_DOWNLOAD = """
+import sys, synod
+with synod.connect(sys.argv[1]) as store:
+    md = synod.Metadata(store)
+    for directory in sys.argv[2:]:
+        md.publish(md.draft("dataset", "orders", data=directory, copy=True, options={"format": "files"}))
+synod.download("orders@1.0.0", target="out", endpoints=sys.argv[1])
+"""
+
+
+@pytest.mark.parametrize("release", [None, RELEASE_0_10], ids=["today", "0.10.0"])
+def test_every_kind_of_reference_replaces_an_earlier_download(tmp_path, release):
+    url, sources = f"file:{tmp_path}/store", release and released_sources(tmp_path / "release", release)
+    versions = make(tmp_path / "first", PARTS | {"part-2": b"2"}), make(tmp_path / "second", PARTS)
+    command = [sys.executable, "-c", PUBLISH_AND_DOWNLOAD, url, *versions]
+    subprocess.run(command, cwd=tmp_path, env=environment_of(sources), check=True)
+    with synod.connect(url) as store:
+        second = synod.Metadata(store).resolve("orders@1.1.0")
+    synod.set_alias("orders@current", second, endpoints=url)
+    for ref in ("orders@1.1.0", "orders@latest", "orders@current", "orders", second, second.id, second.label):
+        assert "part-2" in contents(tmp_path / "out")
+        assert contents(synod.download(ref, target=tmp_path / "out", endpoints=url)) == PARTS, ref
+        synod.download("orders@1.0.0", target=tmp_path / "out", endpoints=url)

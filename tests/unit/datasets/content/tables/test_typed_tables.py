@@ -225,3 +225,15 @@ def test_a_date_object_stays_midnight_in_utc_and_warns(table, term, count):
     data = table("t.parquet", parquet(pd.date_range("2019-03-14", periods=3, tz="Asia/Tokyo")))
     with pytest.warns(DataWarning, match="midnight in UTC.*'2019-03-15'"):
         assert len(values(data, *term)) == count
+
+
+def test_the_cached_rows_of_a_package_repeat_the_warnings_of_its_annotations(md, tmp_path, monkeypatch):
+    (path := tmp_path / "notes.csv").write_text('id,price\n1,"12,-"\n')
+    base = md.publish(md.draft("dataset", "base", data={"id": [1]}, key="id"))
+    with monkeypatch.context() as patch:  # as release 0.9.0 published it
+        patch.setattr("synod.datasets.content.tables.table.Table._check_declarations", lambda *_: False)
+        notes = md.draft("annotation", "notes", of=[base], data=path, options={"types": {"price": "number_comma"}})
+    package = md.package("both", [base, md.publish(notes)])
+    for _ in ("fills the cache", "uses the cache"):
+        with pytest.warns(DataWarning, match="notes@1.0.0.*'price'"):
+            assert md.open(package)[0] == {"id": 1, "price": 12}

@@ -1,0 +1,232 @@
+"""Measures how the distribution of each column has moved between two versions.
+
+Missing values are counted in all rows, and the distances are those of a random sample of the others. A column has up
+to two *views*, and the one that has moved further counts. Numbers are seen with and without their zeros, or rare
+amounts could grow tenfold unnoticed. Text is seen by its values and by their lengths, or free text could not drift.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from synod.datasets.content.tables.values import is_narrow_float, shown_numbers
+from synod.datasets.exploration.column_groups import column_groups
+from synod.datasets.exploration.distances import Distance, kolmogorov_smirnov, total_variation
+from synod.datasets.exploration.results import DRIFT_MIN, ColumnDrift
+from synod.datasets.exploration.sample_table import SampleTable
+from synod.datasets.exploration.workspace import Workspace, is_number, plain_column, plain_type
+from synod.datasets.missing_values import MISSING
+from synod.datasets.reports import TEXT_CHARACTERS_MAX, shorten
+from synod.datasets.text_dates import split_date
+
+SAMPLE_ROWS: Final = 50_000
+FALSE_ALARM_RATE: Final = 0.01
+"""The probability that any column of two samples of one distribution exceeds its noise."""
+VIEWS_MAX: Final = 2
+SHARES_SHOWN: Final = 5
+NUMERIC_SHARE_MIN: Final = 0.9
+"""Text is compared as numbers if this share of it spells them: one typo must not change the measure."""
+
+_AMOUNT: Final = r"^[$€£¥]? ?(?P<number>[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?) ?(?:[%$€£¥]| [A-Za-z. ]{1,12})?$"
+_THOUSANDS: Final = r"^\D*\d{1,3}(,\d{3})+(\.\d*)?\D*$"
+
+
+class _Cells(NamedTuple):
+    """A sample of the values of a column in one version."""
+
+    values: Any
+    """An Arrow array without missing values. Text is cut to `TEXT_CHARACTERS_MAX`."""
+    lengths: NDArray[Any]
+    """Of the uncut text."""
+    missing_share: float
+
+
+class _View(NamedTuple):
+    distance: Distance
+    describe: Callable[[], tuple[str, tuple[tuple[str, float, float], ...]]]
+    """Returns `ColumnDrift.summary` and `ColumnDrift.shares`."""
+
+
+def measure_drift(
+    space: Workspace, old: SampleTable, new: SampleTable, columns: Sequence[str], growing: Collection[str]
+) -> tuple[ColumnDrift, ...]:
+    """Return `Diff.drift`. ``growing`` names the key and the row numbers."""
+    found = []
+    for group in column_groups(columns) if columns else ():
+        level = FALSE_ALARM_RATE / (VIEWS_MAX * len(columns))  # Bonferroni's correction
+        samples = _sample(space, old, group, new.schema), _sample(space, new, group, old.schema)
+        for name, before, after in zip(group, *samples, strict=True):
+            found.append(_compare(name, before, after, level, grows=name in growing or _holds_times(after.values)))
+    return tuple(sorted(found, key=lambda each: -(each.distance or 0) if each.has_drifted else 0))
+
+
+def _sample(space: Workspace, samples: SampleTable, names: list[str], other: Any) -> list[_Cells]:
+    """Keep each row with the same probability. The seed is fixed, so equal tables give equal samples."""
+    share, random, rows = SAMPLE_ROWS / max(samples.count, 1), np.random.default_rng(0), 0
+    kinds = {name: plain_type(samples.schema.field(name).type) for name in names}
+    kept: dict[str, list[Any]] = {name: [] for name in names}
+    lengths: dict[str, list[Any]] = {name: [np.zeros(0)] for name in names}
+    missing = dict.fromkeys(names, 0)
+    for batch in space.batches(samples, names):
+        chosen, rows = pa.array(random.random(len(batch)) < share), rows + len(batch)
+        for name in names:
+            cells = plain_column(batch.column(name))
+            if kinds[name] == pa.string():
+                cells = pc.utf8_trim_whitespace(cells)
+                # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
+                placeholders = () if plain_type(other.field(name).type) == pa.string() else MISSING
+                cells = pc.if_else(pc.is_in(cells, pa.array(["", *placeholders])), None, cells)
+            missing[name] += cells.null_count
+            if not _is_opaque(kinds[name]):
+                cells = cells.filter(chosen).drop_null()
+                if kinds[name] == pa.string():
+                    lengths[name].append(np.asarray(pc.utf8_length(cells)))
+                    cells = pc.utf8_slice_codeunits(cells, 0, TEXT_CHARACTERS_MAX)
+                kept[name].append(cells)
+    return [
+        _Cells(
+            pa.chunked_array(kept[name], kinds[name]).combine_chunks(),
+            np.concatenate(lengths[name]),
+            missing[name] / max(rows, 1),
+        )
+        for name in names
+    ]
+
+
+def _is_opaque(kind: Any) -> bool:
+    return bool(pa.types.is_nested(kind) or pa.types.is_interval(kind) or "binary" in str(kind))
+
+
+def _is_instant(kind: Any) -> bool:
+    return bool(pa.types.is_timestamp(kind) or pa.types.is_date(kind))
+
+
+def _holds_times(values: Any) -> bool:
+    first = values[:100].to_pylist() if values.type == pa.string() else []
+    return _is_instant(values.type) or 2 * sum(split_date(each) is not None for each in first) > len(first)
+
+
+def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: bool) -> ColumnDrift:
+    missing = before.missing_share, after.missing_share
+    if not len(before.values) or not len(after.values):
+        return ColumnDrift(name=name, distance=None, missing=missing, grows=grows)
+    views = list(_views(before, after, level))
+    significant = [each for each in views if each.distance.value > each.distance.noise]
+    view = max(significant, key=lambda each: each.distance.value, default=views[0])
+    summary, shares = view.describe() if significant else ("", ())
+    distance, noise = (round(min(each, 1.0), 4) for each in view.distance)
+    shares = shares if distance > DRIFT_MIN else ()
+    return ColumnDrift(
+        name=name, distance=distance, noise=noise, missing=missing, grows=grows, summary=summary, shares=shares
+    )
+
+
+def _views(before: _Cells, after: _Cells, level: float) -> Iterator[_View]:
+    old, new = before.values, after.values
+    if (times := _as_times(old, new)) is not None:
+        yield _ordered_view(times[0], times[1], level, "median")
+    elif (old_numbers := _as_numbers(old)) is not None and (new_numbers := _as_numbers(new)) is not None:
+        yield _ordered_view(old_numbers, new_numbers, level, "median")
+        old_others, new_others = old_numbers[old_numbers != 0], new_numbers[new_numbers != 0]
+        if len(old_others) and len(new_others) and len(old_others) + len(new_others) < len(old) + len(new):
+            yield _ordered_view(old_others, new_others, level, "median without zeros")
+    else:
+        yield _category_view(_as_text(old, new), _as_text(new, old), level)
+        if len(before.lengths) and len(after.lengths):
+            yield _ordered_view(before.lengths, after.lengths, level, "median length")
+
+
+def _as_times(*columns: Any) -> list[NDArray[Any]] | None:
+    """Convert both versions to NumPy's times or durations, if one has such a type and the other can have it too."""
+    if not any(pa.types.is_temporal(each.type) for each in columns):
+        return None
+    with suppress(pa.ArrowException):
+        if any(_is_instant(each.type) for each in columns):
+            return [np.asarray(_cast_times(each)) for each in columns]
+        if all(pa.types.is_temporal(each.type) for each in columns):  # times of day, or durations
+            return [
+                np.asarray(each.view(f"int{each.type.bit_width}")).astype(f"m8[{each.type.unit}]") for each in columns
+            ]
+    return None
+
+
+def _cast_times(values: Any) -> Any:
+    if values.type == pa.string():  # one odd cell makes a column of a CSV file text
+        is_time = pc.match_substring_regex(values, r"^\d{4}-\d\d-\d\d")
+        values = values.filter(is_time) if is_time.true_count >= NUMERIC_SHARE_MIN * len(values) else values
+    return values.cast(pa.timestamp("us"), safe=False)
+
+
+def _as_numbers(values: Any) -> NDArray[np.float64] | None:
+    """Return numbers as doubles, and text such as ``$1,200`` or ``12 oz`` as its numbers. Return None for the rest."""
+    if is_narrow_float(values.type) or pa.types.is_decimal(values.type):
+        return np.asarray(shown_numbers(values))
+    if is_number(values.type):
+        return np.asarray(values.cast(pa.float64(), safe=False))
+    if values.type != pa.string():
+        return None
+    values = values.filter(pc.invert(pc.is_in(values, pa.array(MISSING))))
+    has_thousands = pc.match_substring_regex(values, _THOUSANDS)
+    values = pc.if_else(has_thousands, pc.replace_substring(values, ",", ""), pc.replace_substring(values, ",", "."))
+    numbers = pc.struct_field(pc.extract_regex(values, _AMOUNT), "number").drop_null()
+    if not len(numbers) or len(numbers) < NUMERIC_SHARE_MIN * len(values):
+        return None
+    return np.asarray(pc.utf8_ltrim(numbers, "+").cast(pa.float64()))
+
+
+def _as_text(values: Any, other: Any) -> Any:
+    """Beside truth values, which Arrow spells ``true``, case does not count."""
+    text = values.cast(pa.string())
+    return pc.utf8_lower(text) if pa.types.is_boolean(other.type) else text
+
+
+def _ordered_view(before: NDArray[Any], after: NDArray[Any], level: float, statistic: str) -> _View:
+    before, after = np.sort(before), np.sort(after)
+
+    def describe() -> tuple[str, tuple[tuple[str, float, float], ...]]:
+        pooled = np.sort(np.concatenate([before, after]))
+        edges = np.unique(pooled[np.arange(1, SHARES_SHOWN + 1) * (len(pooled) - 1) // SHARES_SHOWN])
+        ends = [np.searchsorted(each, edges, "right") for each in (pooled, before, after)]
+        lows = pooled[[0, *ends[0][:-1]]]
+        labels = [
+            _show(low) if low == high else f"{_show(low)} to {_show(high)}"
+            for low, high in zip(lows, edges, strict=True)
+        ]
+        old, new = (np.diff(each, prepend=0) / each[-1] for each in ends[1:])
+        medians = [_show(each[(len(each) - 1) // 2]) for each in (before, after)]
+        summary = f"{statistic} {medians[0]} -> {medians[1]}"
+        if medians[0] == medians[1]:
+            top = int(np.abs(new - old).argmax())
+            summary = f"{'length ' * ('length' in statistic)}{labels[top]}: {old[top]:.0%} -> {new[top]:.0%}"
+        return summary, tuple(zip(labels, old.round(4).tolist(), new.round(4).tolist(), strict=True))
+
+    return _View(kolmogorov_smirnov(before, after, level), describe)
+
+
+def _show(value: Any) -> str:
+    if isinstance(value, np.datetime64):
+        return str(np.datetime_as_string(value.astype("M8[s]"), "auto"))
+    return f"{value / np.timedelta64(1, 's'):.6g} s" if isinstance(value, np.timedelta64) else f"{value:,.6g}"
+
+
+def _category_view(before: Any, after: Any, level: float) -> _View:
+    encoded = pa.concat_arrays([before, after]).dictionary_encode()
+    codes = np.split(np.asarray(encoded.indices), [len(before)])
+    counts = [np.bincount(each, minlength=len(encoded.dictionary)) for each in codes]
+
+    def describe() -> tuple[str, tuple[tuple[str, float, float], ...]]:
+        old, new = (each / each.sum() for each in counts)
+        top = np.argsort(-np.abs(new - old), kind="stable")[:SHARES_SHOWN].tolist()
+        shares = tuple(
+            (shorten(str(encoded.dictionary[n])), round(float(old[n]), 4), round(float(new[n]), 4)) for n in top
+        )
+        return f"{shares[0][0][:30]}: {shares[0][1]:.0%} -> {shares[0][2]:.0%}", shares
+
+    return _View(total_variation(counts[0], counts[1], level), describe)

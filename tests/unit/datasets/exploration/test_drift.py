@@ -1,0 +1,136 @@
+"""Drift is what SciPy measures, is found in every type of column, and is not found in random halves."""
+
+import datetime as dt
+import json
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pytest
+
+from synod.datasets.exploration import diff, drift, record
+from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
+from tests.support.docs import DOCS
+from tests.unit.cli.datasets.cli_support import run
+
+__all__ = ["run"]
+
+ROWS = 400
+SPREAD = np.random.default_rng(0).integers(1, 100, ROWS)
+
+
+def compare(directory, before, after):
+    (found,) = diff(directory({"t.parquet": {"x": before}}), directory({"t.parquet": {"x": after}})).drift
+    return found
+
+
+def test_the_distances_are_the_standard_ones():
+    stats, rng = pytest.importorskip("scipy.stats"), np.random.default_rng(1)
+    before, after = np.sort(rng.poisson(5, 300)), np.sort(rng.poisson(6, 200))
+    assert kolmogorov_smirnov(before, after, 0.01).value == pytest.approx(stats.ks_2samp(before, after).statistic)
+    assert total_variation(np.array([50, 50, 0]), np.array([20, 50, 30]), 0.01).value == pytest.approx(0.3)
+
+
+def test_chance_seldom_exceeds_the_noise():
+    rng, alarms = np.random.default_rng(2), np.zeros(2)
+    for _ in range(300):
+        halves = rng.zipf(1.3, (2, int(rng.integers(5, 500)))) % 200
+        counts = [np.bincount(each, minlength=200) for each in halves]
+        alarms += [
+            d.value > d.noise for d in (kolmogorov_smirnov(*np.sort(halves), 0.05), total_variation(*counts, 0.05))
+        ]
+    assert alarms.max() <= 15
+
+
+KINDS = {
+    "integers": lambda n: n,
+    "float16": lambda n: n.astype("float16"),
+    "rare amounts": lambda n: np.concatenate([n, np.zeros(20 * ROWS)]),
+    "text amounts": lambda n: [f"${each * 100:,}" for each in n.tolist()],
+    "categories": lambda n: pa.array([f"c{each // 20}" for each in n]).dictionary_encode(),
+    "free text": lambda n: [f"text {row} " + "." * each for row, each in enumerate(n)],
+    "truth": lambda n: n > 90,
+    "dates": lambda n: [dt.date(2020, 1, 1) + dt.timedelta(int(each)) for each in n],
+    "times": lambda n: pd.to_datetime(n, unit="h", utc=True).tz_convert("CET"),
+    "times of day": lambda n: pa.array(n.astype("int32") * 1000, "time32[ms]"),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_tenfold_column_drifts_and_a_shuffled_one_does_not(directory, kind):
+    make = KINDS[kind]
+    moved, same = (compare(directory, make(SPREAD), make(each)) for each in (10 * SPREAD, SPREAD[::-1]))
+    assert (moved.has_drifted, bool(moved.summary and moved.shares), same.has_drifted) == (True, True, False)
+    assert moved.grows == (kind in {"dates", "times"})
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (SPREAD, [*map(str, SPREAD[1:]), "typo"]),
+        (np.full(ROWS, 0.3, "float32"), np.full(ROWS, 0.3)),
+        (SPREAD > 50, [*map(str, SPREAD[1:] > 50), "maybe"]),
+        ([dt.date(2020, 1, 1 + n % 28) for n in SPREAD], [*(f"2020-01-{1 + n % 28:02}" for n in SPREAD), "soon"]),
+    ],
+)
+def test_another_type_is_no_drift(directory, before, after):
+    assert compare(directory, before, after).distance < 0.01
+
+
+def test_a_large_table_is_sampled_and_its_missing_values_are_counted(directory, monkeypatch):
+    monkeypatch.setattr(drift, "SAMPLE_ROWS", 100)
+    found = compare(directory, SPREAD, ["NA"] * 100 + [*map(str, SPREAD[100:] + 50)])
+    assert (found.missing, found.has_drifted, found.noise > 0.2) == ((0, 0.25), True, True)
+
+
+@pytest.mark.heavy
+def test_the_drift_of_a_wide_table_can_be_recorded(md):
+    for scale in (1, 10):
+        md.publish(md.draft("dataset", "wide", data={f"c{n}": SPREAD * scale for n in range(900)}))
+    stored = record(md, diff(md.open("wide@1.0.0"), md.open("wide@1.1.0"))).custom
+    assert (stored["abridged"], len(stored["diff"]["drift"])) == (True, 100)
+
+
+@pytest.fixture
+def gate(run, tmp_path):
+    """Compares a table with one whose `x` is tenfold, whose `y` has lost a fifth, and that has twice the rows."""
+    first = pd.DataFrame({"id": range(ROWS), "x": SPREAD, "y": SPREAD, "day": pd.Timestamp("2024-01-01")})
+    second = first.assign(x=10 * SPREAD, y=first.y.where(first.id % 5 > 0), day=pd.Timestamp("2024-01-02"))
+    second = pd.concat([second, second]).assign(id=range(2 * ROWS))
+    for frame in (first, second, first.assign(x=None).drop(columns="y")):
+        frame.to_csv(tmp_path / "t.csv", index=False)
+        run("publish", "t", tmp_path / "t.csv", "--copy")
+    return lambda flags, status, after="t@1.1.0": run(
+        "diff", "t@1.0.0", after, "--no-record", *flags.split(), status=status
+    )
+
+
+def test_only_a_limit_fails_a_diff(gate):
+    median = np.quantile(SPREAD, 0.5, method="lower")
+    assert f"median {median} -> {10 * median}" in gate("", 0)
+    assert "x has drifted by 0." in gate("--max-drift 0.2", 7)
+    assert "unless it names them: day, id.\nNo limit is exceeded" in gate("--max-drift 20% --max-drift x=1", 0)
+    assert "day has drifted" in gate("--max-drift day=0.5", 7)
+    assert "share of y rose from 0 to 0.2" in gate("--max-missing-increase 0.1", 7)
+    assert "from 400 to 800" in gate("--max-row-change 0.5", 7)
+    assert json.loads(gate("--max-row-change 1 --max-missing-increase y=0.2 --json", 0).partition("No limit")[0])[
+        "drift"
+    ]
+
+
+@pytest.mark.heavy
+def test_a_limit_that_cannot_be_checked_does_not_pass(gate):
+    assert "names the column 'z'" in gate("--max-drift z=0.1", 2)
+    assert "is not a share" in gate("--max-drift 20", 2)
+    said = gate("--max-drift 0.2", 1, "t@latest")
+    assert all(f"the drift of {name} cannot be measured" in said for name in "xy")
+    assert "y was removed" in gate("--max-missing-increase y=0.1", 7, "t@latest")
+
+
+def test_the_guide_shows_what_the_command_prints(run, tmp_path):
+    guide = (DOCS / "how-to/explore-data.md").read_text(encoding="utf-8")
+    command, _, shown = guide.partition("```console\n$ synod data ")[2].partition("```")[0].partition("\n")
+    for degrees in (np.arange(365) % 21, np.arange(365) % 21 * 9 // 5 + 32):
+        pd.DataFrame({"day": range(365), "temperature": degrees}).to_csv(tmp_path / "w.csv", index=False)
+        run("publish", "weather", tmp_path / "w.csv", "--copy", "--key", "day")
+    assert run(*command.split(), status=7) == shown
