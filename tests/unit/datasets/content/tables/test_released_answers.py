@@ -25,6 +25,8 @@ class Correction(NamedTuple):
     """The last one that gave the wrong result."""
     reason: str
     applies: Callable[[Question], object]
+    may_refuse: bool = False
+    """True if the release answered without looking at values that cannot be compared with the column."""
 
 
 def has(*groups):
@@ -35,7 +37,7 @@ def has(*groups):
 CORRECTIONS = [
     Correction(RELEASE_0_9, "Ordered categories were compared alphabetically.", has("ordered")),
     Correction(RELEASE_0_9, "A bound was not rounded like narrow floats.", has({"float16", "float32"})),
-    Correction(RELEASE_0_9, "Validation used up an iterator of members.", has("iterator", MEMBERSHIP)),
+    Correction(RELEASE_0_9, "Validation used up an iterator of members.", has("iterator", MEMBERSHIP), may_refuse=True),
     Correction(RELEASE_0_9, "None matched nothing in a tuple of terms.", has("missing", {f"as {t}" for t in TUPLES})),
     Correction(RELEASE_0_9, "A constant was compared with a float's text.", has("float64", {"EQ", "IQ"})),
     Correction(RELEASE_0_10, "Nanoseconds were dropped.", has("nanoseconds")),
@@ -84,7 +86,7 @@ def test_what_a_release_answered_is_answered_alike(tmp_path, count, releases):
         released = ask(questions, tmp_path, released_sources(tmp_path / release, release))
         assert sum(isinstance(each, list) for each in released) > count / 2
         for question, before, now in zip(questions, released, current, strict=True):
-            is_corrected = isinstance(now, list) and any(each.applies(question) for each in corrections)
+            is_corrected = any(c.applies(question) and (c.may_refuse or isinstance(now, list)) for c in corrections)
             if isinstance(before, list) and before != now and not is_corrected:
                 faults.append(f"{question}: was {before} in {release[:8]}, is {now}")
     assert not faults, "\n".join(faults)
