@@ -15,13 +15,20 @@ concurrency:
 # The steps of .ci/run, side by side.
 jobs:
   check:
+    name: check, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
     timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"] # each has its own versions of some dependencies
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
+        with:
+          python: ${{ matrix.python }}
       - run: make check
 
   docs:
@@ -42,7 +49,7 @@ jobs:
       fail-fast: false
       matrix:
         target: [test, test-heavy]
-        python: ["3.11", "3.15"] # the oldest and the newest in pyproject.toml
+        python: ["3.11", "3.14", "3.15"] # the oldest in pyproject.toml, that of the image, and the newest
     steps:
       - uses: actions/checkout@v7
         with:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from math import inf
 from typing import Final
 
 from replica.consensus.interface import ReplicaId
@@ -12,6 +11,7 @@ from replica.consensus.options import LogOptions
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
+from .deadline import NEVER, StretchedWait, Waits, election_deadline
 from .failover import FailoverSchedule
 from .transfers import TransferContact
 
@@ -134,38 +134,47 @@ class ElectionTimer:
         started_at = dict(self._campaigns).get(number, now)
         self._awaits_votes_until = max(self._awaits_votes_until, now + 2 * (now - started_at))
 
-    def postpone_for_disk(self, *, campaigning: bool) -> bool:
-        """Set the expired timer again, and return True, if a disk is a reason not to start a new campaign."""
-        state, stretch = self._state, timeout_stretch(self._state, self._options)
-        due = inf if state.disk.abstains else self._awaits_votes_until if campaigning else 0.0
-        if stretch > 1:
-            due = max(due, max(self.heard_at, self._started_at) + stretch * self._timeout)
-        if state.now >= due:
-            return False
-        self._set(min(due, state.now + self._timeout))  # the disk may recover before then
-        return True
-
-    def postpone_for_links(self, *, following: bool, campaigning: bool) -> bool:
-        """Set the expired timer again, and return True, if what this replica waits for may still be on its way."""
-        state, shortest_s = self._state, self._options.election_timeout_min_s
-        peers = (self.heard_from,) if following and self.heard_from is not None else state.others
-        stretch = max((state.links[peer].timeout_s(shortest_s) for peer in peers), default=shortest_s) / shortest_s
-        since = max(self._started_at, self._leader_contact_at()) if following else self._voter_contact_at(peers)
-        if campaigning:
-            campaigns = sum(started_at >= self.heard_at for _, started_at in self._campaigns)
-            stretch *= 2 ** min(max(0, campaigns - 2), BACKOFF_DOUBLINGS_MAX)
-        due = since + stretch * self._timeout
-        if state.now >= due:
-            return False
-        self._set(min(due, state.now + self._timeout))  # the link may be measured again before then
-        return True
+    # A protocol calls the next three methods in turn when the timer expires, and campaigns if none returns True. Each
+    # only collects some facts for `election_deadline`. Copies of Raft and MultiPaxos call them, so they stay apart.
 
     def postpone(self, not_before: float = 0.0) -> bool:
         """Set the expired timer again, and return True, if a follower has reason to keep waiting."""
-        due = max(self.heard_at + self._timeout, self.abstains_until, not_before)
-        if self._state.now < due:
-            self._set(due)
-        return self._state.now < due
+        return self._wait_for(Waits(heard_at=self.heard_at, abstains_until=self.abstains_until, lease_until=not_before))
+
+    def postpone_for_disk(self, *, campaigning: bool) -> bool:
+        """Set the expired timer again, and return True, if a disk is a reason not to start a new campaign."""
+        stretch = timeout_stretch(self._state, self._options)
+        waits = Waits(
+            has_sick_disk=self._state.disk.abstains,
+            awaits_votes_until=self._awaits_votes_until if campaigning else NEVER,
+            disk=StretchedWait(max(self.heard_at, self._started_at), stretch) if stretch > 1 else StretchedWait(),
+        )
+        return self._wait_for(waits)
+
+    def postpone_for_links(self, *, following: bool, campaigning: bool) -> bool:
+        """Set the expired timer again, and return True, if what this replica waits for may still be on its way."""
+        peers = (self.heard_from,) if following and self.heard_from is not None else self._state.others
+        stretch = self._link_stretch(peers) * (self._backoff() if campaigning else 1)
+        since = max(self._started_at, self._leader_contact_at()) if following else self._voter_contact_at(peers)
+        return self._wait_for(Waits(links=StretchedWait(since, stretch)))
+
+    def _link_stretch(self, peers: Iterable[ReplicaId]) -> float:
+        """Return the factor, at least 1, by which the slowest link to one of `peers` lengthens the timeout."""
+        shortest_s = self._options.election_timeout_min_s
+        return max((self._state.links[peer].timeout_s(shortest_s) for peer in peers), default=shortest_s) / shortest_s
+
+    def _backoff(self) -> int:
+        """Return 1 for the first two campaigns since the last leader contact, 2 for the third, and then 4."""
+        campaigns = sum(started_at >= self.heard_at for _, started_at in self._campaigns)
+        return 1 << min(max(0, campaigns - 2), BACKOFF_DOUBLINGS_MAX)
+
+    def _wait_for(self, waits: Waits) -> bool:
+        """Set the timer and return True, unless the deadline has passed."""
+        now, deadline = self._state.now, election_deadline(self._timeout, waits)
+        if now >= deadline.at:
+            return False
+        self._set(min(deadline.at, now + self._timeout) if deadline.cause.may_end_early else deadline.at)
+        return True
 
     def on_elected(self) -> None:
         """Replace the candidate's timers with an immediate heartbeat."""

@@ -104,6 +104,7 @@ class Applier:
 
     def begin_position(self, deliver: Deliver) -> Steps[None]:
         """Forward a position to the learners, and return the steps that apply it."""
+        assert not self._outcomes, "a position begins before the clients of the last one have their answers"
         if self._learners.feeds:
             self._learners.delivered((deliver,))
         self._commands = deliver.commands

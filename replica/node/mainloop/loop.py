@@ -1,4 +1,11 @@
-"""The main loop: drives the scheduler (`replica.driver.scheduler`) with asyncio, and executes its actions."""
+"""The main loop: drives the scheduler (`replica.driver.scheduler`) with asyncio, and executes its actions.
+
+Its assertions state what the scheduler, the writer and the applier owe each other. No client or peer can break them:
+
+- Write groups reach the writer in the order of their numbers, and none is reported durable before that.
+- A snapshot replaces the state only between two positions.
+- The position of a total order never goes back while slices are applied.
+"""
 
 from __future__ import annotations
 
@@ -117,6 +124,7 @@ class MainLoop:
         self._idle: asyncio.Future[None] | None = None
         self._idle_needs_applies = True
         self._suspensions = 0
+        self._submitted_group = 0
         call_soon: Callable[..., object] = self._events.call_soon
         soon = partial(partial, call_soon, self._handle)
         handlers: dict[Action, Callable[[], object]] = {
@@ -240,13 +248,21 @@ class MainLoop:
         The loop must be quiesced, except for a local snapshot of the same epoch.
         """
         self._handle(self.scheduler.prepare_switch)
-        self._handle(lambda: self.scheduler.switch(self._clock(), manifest, installed=installed))
+        self._handle(partial(self._switch, manifest, installed=installed))
+
+    def _switch(self, manifest: SnapshotManifest, *, installed: bool) -> list[Action]:
+        assert not (installed and self.applier.queue.inside_position), "a snapshot was installed inside a position"
+        return self.scheduler.switch(self._clock(), manifest, installed=installed)
 
     def durable(self, group: int) -> None:
         """Handle the writer thread's report that ``group`` is durable."""
         if 0 < self._stages.group <= group:
             self._stages.durable(perf_counter())
-        self._handle(lambda: self.scheduler.on_durable(self._clock(), group))
+        self._handle(partial(self._on_durable, group))
+
+    def _on_durable(self, group: int) -> list[Action]:
+        assert group <= self._submitted_group, "a write group is durable before it was submitted"
+        return self.scheduler.on_durable(self._clock(), group)
 
     # ---------------------------------------------------------------------------------------------------------- actions
 
@@ -303,7 +319,11 @@ class MainLoop:
             return
         if callbacks:
             self._commits.clear()
+        if group:
+            assert group > self._submitted_group, "write groups are submitted out of order"
+            self._submitted_group = group
         durable = self._writer.submit(group, writes, partial(self._call_back, callbacks) if callbacks else None)
+        assert durable in {0, group}, "the writer has committed another group than it was given"
         if 0 < self._stages.group <= durable:
             self._stages.durable(perf_counter())
         for action in self.scheduler.on_submitted(self._clock(), durable):
@@ -315,7 +335,10 @@ class MainLoop:
         self._notify_if_idle()  # a commit without a protocol group is not reported otherwise
 
     def _apply(self) -> None:
+        ordered = self.applier.state.ordered
+        position = 0 if ordered is None else ordered.applied
         applied = self.applier.apply_slice()
+        assert ordered is None or ordered.applied >= position, "the applied position has gone back"
         machine = self.applier.state.machine
         if self._waiters:
             self._check_waiters()  # before the next slice is scheduled, so that they resume between the two
@@ -373,6 +396,7 @@ class MainLoop:
                 await self.until(lambda: not queue.inside_position)
             finally:
                 queue.holds -= 1
+                assert queue.holds >= 0
 
     async def quiesce(self, *, applies: bool = True) -> None:
         """Stop stepping until `resume`, and wait for in-flight writes and, with ``applies``, for pending applies.

@@ -1,16 +1,17 @@
-"""Impact analysis: the runs and models downstream of a version, apart from those of its repaired successors."""
+"""Impact analysis: the runs and models downstream of a version, apart from those of its repaired successors.
+
+It reads the version's downstream lineage, and adds the uses that no stored edge shows: a run's parent and children, the
+records of deleted runs, and what MLflow's client logged by name. `impact_paths` then decides which objects count.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict, deque
-from collections.abc import Callable, Collection
 from functools import partial
-from typing import Final
 
 import msgspec
 
-from synod.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
+from synod.datasets.interfaces import ANNOTATION, SPLIT
 from synod.metadata.assets.stages import ACTIVE_STAGES, stage_of
 from synod.metadata.backend import Backend
 from synod.metadata.batching import map_concurrently
@@ -41,24 +42,12 @@ from synod.metadata.objects.input_records import (
 )
 from synod.metadata.query.candidates import EDGE_BATCH
 from synod.metadata.query.copies import is_copy_of, read_same_files
+from synod.metadata.query.impact_paths import DELETED_RUN, TO_CHILD, TO_PARENT, GraphFacts, Paths, find_uses, name_of
 from synod.metadata.query.lineage import NODES_MAX, LineageWalker
 from synod.metadata.query.untraced import describe_orphans, describe_unversioned_uses
 from synod.metadata.results import Lineage
 from synod.metadata.storage.index_keys import entry_owner
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
-
-VIA_MAX: Final = 8
-"""Of a longer path, only the end is named."""
-
-DELETED_RUN: Final = "(a deleted run)"
-"""Stands in ``via`` for a run of which only the record of its inputs is left."""
-
-_TO_PARENT: Final = "part"
-_TO_CHILD: Final = "parent"
-"""The kinds that this search gives to the two directions between a parent run and its child."""
-
-_Paths = dict[int, tuple[str, ...]]
-"""The objects that a traversal has reached, each with the names of the artifacts on its way."""
 
 
 class Consumer(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,35 +106,39 @@ class ImpactReader:
         version = graph.nodes[graph.root]
         if not isinstance(version, Artifact):
             raise InvalidValue(f"{version.label} is not an artifact, so nothing can have used it")
-        notes = {each.id for each in graph.nodes.values() if each.type in {ANNOTATION, SPLIT} - {version.type}}
-        readers = list({edge.target for edge in graph.edges if edge.source in notes})
-        sources = await map_concurrently(partial(self._read_sources, graph.revision), readers, EDGE_BATCH)
-        with_sibling = {
-            reader
-            for reader, found in zip(readers, sources, strict=True)
-            if version.asset and any(each.asset == version.asset and each.id != version.id for each in found)
-        }
-        children = list({edge.target for edge in graph.edges if edge.kind == _TO_CHILD})
-        inputs = await self._backend.reader.neighbour_ids(children, EdgeCode.INPUTS, graph.revision)
-        affected, repaired, repairs = _partition(graph, notes, with_sibling, {run for run in children if inputs[run]})
+        affected, repaired, repairs = find_uses(graph, await self._read_facts(graph, version))
         unversioned, orphans = await asyncio.gather(
             describe_unversioned_uses(self._backend, types, version, graph.revision),
             describe_orphans(self._backend, types, version, {version.id, *affected}, graph.revision, most=nodes_max),
         )
-        ends = [f"the search reached its limit at {_name(graph.nodes[each])}" for each in sorted(graph.cut)]
+        ends = [f"the search reached its limit at {name_of(graph.nodes[each])}" for each in sorted(graph.cut)]
         models, runs = await self._describe(graph, affected)
         repaired_models, repaired_runs = await self._describe(graph, repaired)
         return Impact(
-            version=_name(version),
+            version=name_of(version),
             models=models,
             runs=runs,
-            repairs=tuple(_name(graph.nodes[each]) for each in repairs),
+            repairs=tuple(name_of(graph.nodes[each]) for each in repairs),
             repaired_models=repaired_models,
             repaired_runs=repaired_runs,
             complete=not graph.cut,
             revision=graph.revision,
             unfollowed=(*unversioned, *orphans, *ends),
         )
+
+    async def _read_facts(self, graph: Lineage, version: Artifact) -> GraphFacts:
+        """Read what else the objects downstream of a version have used."""
+        annotations = {each.id for each in graph.nodes.values() if each.type in {ANNOTATION, SPLIT} - {version.type}}
+        readers = list({edge.target for edge in graph.edges if edge.source in annotations})
+        sources = await map_concurrently(partial(self._read_sources, graph.revision), readers, EDGE_BATCH)
+        with_other_version = {
+            reader
+            for reader, found in zip(readers, sources, strict=True)
+            if version.asset and any(each.asset == version.asset and each.id != version.id for each in found)
+        }
+        children = list({edge.target for edge in graph.edges if edge.kind == TO_CHILD})
+        inputs = await self._backend.reader.neighbour_ids(children, EdgeCode.INPUTS, graph.revision)
+        return GraphFacts(annotations, with_other_version, {run for run in children if inputs[run]})
 
     async def _read_downstream(self, ref: Ref, at: int | None, nodes_max: int) -> tuple[Lineage, list[TypeDef]]:
         """Return the downstream lineage with the uses that it omits, and the store's types."""
@@ -195,8 +188,8 @@ class ImpactReader:
         children, parents, *versions = await db.fetch_prefixes(prefixes, revision)
         edge = partial(Edge, source=run.id)
         edges = [edge(target=entry_owner(item.key), kind="output") for items in versions for item in items]
-        edges += [edge(target=trailing_id(item.key), kind=_TO_PARENT) for item in parents]
-        return edges + [edge(target=trailing_id(item.key), kind=_TO_CHILD) for item in children]
+        edges += [edge(target=trailing_id(item.key), kind=TO_PARENT) for item in parents]
+        return edges + [edge(target=trailing_id(item.key), kind=TO_CHILD) for item in children]
 
     async def _read_recorded_uses(self, artifact: Artifact, types: list[TypeDef], revision: int) -> list[Edge]:
         """Return edges to the objects that a deleted run had linked to an artifact."""
@@ -204,7 +197,7 @@ class ImpactReader:
         lookups: list[tuple[int, str, EdgeKind]] = [
             (each.number, key, "dependency") for each in types if each.kind != "context"
         ]
-        lookups += [(each.number, key + OF_CHILD, _TO_PARENT) for each in types if each.kind == "execution"]
+        lookups += [(each.number, key + OF_CHILD, TO_PARENT) for each in types if each.kind == "execution"]
         prefixes = [keys.tagged_with(number, input_tag(key), value) for number, value, _ in lookups]
         return [
             Edge(source=artifact.id, target=entry_owner(item.key), kind=kind, role=DELETED_RUN)
@@ -218,7 +211,7 @@ class ImpactReader:
         reader = self._backend.reader
         if is_data_version(artifact):
             references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
-            return sorted(await reader.ids_by_name(references, [_name(artifact)], revision))
+            return sorted(await reader.ids_by_name(references, [name_of(artifact)], revision))
         # This is the root. The logged model of a later version is in the graph already, as an output of the same run.
         others = await read_same_files(self._backend, artifact, revision)
         copies = [each.id for each in others if is_copy_of(each, artifact)]
@@ -242,7 +235,7 @@ class ImpactReader:
             sources += await reader.neighbours(package, EdgeCode.DEPENDENCIES, revision, Artifact)
         return sources
 
-    async def _describe(self, graph: Lineage, paths: _Paths) -> tuple[tuple[Consumer, ...], tuple[Consumer, ...]]:
+    async def _describe(self, graph: Lineage, paths: Paths) -> tuple[tuple[Consumer, ...], tuple[Consumer, ...]]:
         """Return the models and the runs among some objects."""
         db, revision = self._backend.db, graph.revision
         nodes = sorted((graph.nodes[each] for each in paths), key=lambda each: (-each.created, -each.id))
@@ -254,7 +247,7 @@ class ImpactReader:
             stage = stage_of(model, tags[model.id].get(MODEL_STAGE_TAG))
             return Consumer(
                 id=model.id,
-                name=_name(model),
+                name=name_of(model),
                 state=model.state,
                 via=paths[model.id],
                 aliases=tuple(item.value.decode() for item in aliases),
@@ -265,69 +258,10 @@ class ImpactReader:
         runs = [each for each in nodes if isinstance(each, Execution)]
         return (
             tuple(sorted(described, key=lambda each: (each.stage != "Production", not each.promotions))),
-            tuple(Consumer(id=each.id, name=_name(each), state=each.state, via=paths[each.id]) for each in runs),
+            tuple(Consumer(id=each.id, name=name_of(each), state=each.state, via=paths[each.id]) for each in runs),
         )
-
-
-def _partition(
-    graph: Lineage, notes: set[int], with_sibling: set[int], with_inputs: set[int]
-) -> tuple[_Paths, _Paths, list[int]]:
-    """Return what used the root, what used only its repairs, and these repairs.
-
-    ``notes`` are the annotations and splits, and ``with_sibling`` their readers that have another version of the data.
-    """
-    nodes, root = graph.nodes, graph.root
-
-    def is_repair(_: int, target: int) -> bool:
-        return REPAIR in nodes[target].custom and nodes[target].type == nodes[root].type
-
-    repairs = _reach(graph, root, is_repair, with_inputs)
-    with_repair = _reach(graph, root, lambda source, target: source != root or target in repairs, with_inputs)
-    with_repaired_data = {edge.target for edge in graph.edges if edge.source in repairs}
-
-    def is_use(source: int, target: int) -> bool:
-        has_other_data = target in with_sibling or target in with_repaired_data
-        return target not in repairs and not (source in notes and has_other_data)
-
-    affected = _reach(graph, root, is_use, with_inputs)
-    return affected, {each: path for each, path in with_repair.items() if each not in affected}, list(repairs)
-
-
-def _reach(graph: Lineage, start: int, follows: Callable[[int, int], bool], with_inputs: Collection[int]) -> _Paths:
-    """Return the shortest paths from an object along some of the edges.
-
-    What a parent run has from one child does not pass on to the children in ``with_inputs``: a trial of a sweep that
-    has logged its own data did not use another trial's.
-    """
-    edges = defaultdict(list)
-    for edge in graph.edges:
-        if follows(edge.source, edge.target):
-            edges[edge.source].append(edge)
-    paths: _Paths = {start: ()}
-    seen = {(start, False)}
-    queue = deque[tuple[int, bool, tuple[str, ...]]]([(start, False, ())])
-    while queue:
-        identity, is_from_child, path = queue.popleft()
-        source = graph.nodes[identity]
-        if identity != start and isinstance(source, Artifact) and source.type != DATASET_REFERENCE_TYPE:
-            path = (*path, _name(source))
-        for edge in edges[identity]:
-            if is_from_child and edge.kind == _TO_CHILD and edge.target in with_inputs:
-                continue
-            state = edge.target, edge.kind == _TO_PARENT or (is_from_child and edge.kind == _TO_CHILD)
-            if state not in seen:
-                seen.add(state)
-                longer = (*path, DELETED_RUN) if edge.role == DELETED_RUN else path
-                paths.setdefault(edge.target, longer[-VIA_MAX:])
-                queue.append((*state, longer[-VIA_MAX:]))
-    del paths[start]
-    return paths
 
 
 def _is_model(artifact: Artifact) -> bool:
     """Return True for a model version, a logged model, or an artifact of a user's type such as ``Model``."""
     return artifact.type.lower().endswith("model") and artifact.state != PURGED
-
-
-def _name(node: AnyObject) -> str:
-    return node.name or node.label

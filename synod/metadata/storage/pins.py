@@ -1,4 +1,12 @@
-"""Reads of protected aliases and stages. Where a pin exists, it overrides the keys that writers can change.
+"""Reads of protected aliases and stages.
+
+Any writer can change the keys of an alias, a stage or a version. So what must not change is recorded again under a
+prefix that only maintainers may write. The *policy* lists the protection rules. A *pin* records where one protected
+*pointer*, an alias or a stage, points. A *pinned version* is a copy of its target's record. Readers prefer these keys.
+
+Suppose that a maintainer sets ``net@production`` to version 3, and a writer then rewrites the alias's own key to
+version 4, and version 3's address to other files. `PinReader.pin` still names version 3, and `PinReader.version`
+returns it with its original address. Only what writers may change comes from its live record: its times and its scores.
 
 A store without a policy pays no further round: a read fetches the policy in the request that chooses its revision, and
 the first attempt of a transaction only requires that there is none.
@@ -76,8 +84,11 @@ class PinReader:
     def __init__(self, db: KeyReader, *, is_anonymous: bool) -> None:
         self._db, self.keys = db, PinKeys(db.keys.prefix.decode())
         self._is_readable = is_anonymous
+        """True once the replicas are known to let this client read the policy."""
         self._has_policy = False
+        """True once any revision has had a policy."""
         self._policies: dict[int, KeyValue | None] = {}
+        """The policy's key by revision, oldest first."""
 
     # ---------------------------------------------------------------------------------------------- policy and rights
 
@@ -118,16 +129,20 @@ class PinReader:
         return _to_policy(item)
 
     async def _read_policy(self, revision: int) -> KeyValue | None:
-        if revision not in self._policies:
-            if not self._is_readable:
-                await self._read_identity(revision)
-            if self._is_readable and not self._has_policy and self._db.assume_absent(self.keys.policy, revision):
+        """Return the policy's key at a revision. The revision 0 means the latest, so its result is not remembered."""
+        if revision in self._policies:
+            return self._policies[revision]
+        if not self._is_readable:
+            await self._read_identity(revision)
+        item = None
+        if self._is_readable:
+            # Until a policy has been seen, a transaction bets that there is none, and repeats itself if it loses.
+            if not self._has_policy and self._db.assume_absent(self.keys.policy, revision):
                 return None
-            item = await self._db.get_key(self.keys.policy, revision) if self._is_readable else None
-            if not revision:
-                return item
+            item = await self._db.get_key(self.keys.policy, revision)
+        if revision:
             self._remember(revision, item)
-        return self._policies[revision]
+        return item
 
     async def _read_identity(self, revision: int) -> None:
         store = self._db.store
@@ -221,11 +236,10 @@ class PinReader:
         if record is None:
             return None
         pinned, item = record.artifact, await self._db.get_key(self._db.keys.object(identity), revision)
-        with suppress(msgspec.MsgspecError, ValueError):
-            if item is not None and isinstance(live := decode_object(item), Artifact):
-                state = pinned.state if record.holders else live.state
-                times = {"created": live.created, "revision": live.revision, "update_time_ms": live.update_time_ms}
-                pinned = replace(with_scores_of(pinned, live), state=state, **times)
+        with suppress(msgspec.MsgspecError, ValueError):  # a writer may have put anything under the live key
+            live = None if item is None else decode_object(item)
+            if isinstance(live, Artifact):
+                pinned = _with_live_fields(record, live)
         return replace(pinned, uri="", custom={}, properties={}) if pinned.state == PURGED else pinned
 
     async def target(self, pin: PinRecord, revision: int) -> Artifact:
@@ -254,17 +268,7 @@ class PinReader:
         """Replace the targets of pins whose own records no longer prove the pinned bytes."""
         records = await self.records((each.id for each in objects), revision)
 
-        def choose(live: T) -> T:
-            record = records.get(live.id)
-            if record is None or not record.holders:
-                return live
-            is_verifiable = isinstance(live, Artifact) and (live.digest or not live.uri)
-            if is_verifiable and fingerprint(cast("Artifact", live)) == record.original:
-                return live
-            custom = {name: value for name, value in record.artifact.custom.items() if name != DETAILS_PROPERTY}
-            return cast("T", replace(with_scores_of(record.artifact, live), custom=custom, properties=custom))
-
-        return [choose(each) for each in objects]
+        return [cast("T", _choose_for_export(each, records.get(each.id))) for each in objects]
 
     async def correct_aliases(self, found: Mapping[str, int], targets: Sequence[int], revision: int) -> dict[str, int]:
         """Return the aliases of some artifacts, given those that their back references name."""
@@ -299,6 +303,29 @@ def _to_policy(item: KeyValue | None) -> ProtectionPolicy | None:
     if policy is not None and policy.format > FORMAT:
         raise WrongLayout(f"the protected aliases have format {policy.format}, and this package reads {FORMAT}")
     return policy
+
+
+def _with_live_fields(record: PinnedVersion, live: Artifact) -> Artifact:
+    """Return a pinned version with what writers may change. That includes its state once no pointer holds it."""
+    return replace(
+        with_scores_of(record.artifact, live),
+        state=record.artifact.state if record.holders else live.state,
+        created=live.created,
+        revision=live.revision,
+        update_time_ms=live.update_time_ms,
+    )
+
+
+def _choose_for_export(live: AnyObject, record: PinnedVersion | None) -> AnyObject:
+    """Return the live record, unless a pointer holds the version and that record no longer proves its pinned bytes."""
+    if record is None or not record.holders:
+        return live
+    if isinstance(live, Artifact):
+        is_verifiable = bool(live.digest) or not live.uri
+        if is_verifiable and fingerprint(live) == record.original:
+            return live
+    custom = {name: value for name, value in record.artifact.custom.items() if name != DETAILS_PROPERTY}
+    return replace(with_scores_of(record.artifact, live), custom=custom, properties=custom)
 
 
 def with_scores_of(pinned: Artifact, live: AnyObject) -> Artifact:

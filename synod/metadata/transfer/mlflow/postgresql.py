@@ -113,7 +113,7 @@ class PostgresqlSnapshot:
         for row in self._execute(_TABLES).fetchall():
             table, quoted = row["relname"], quote_name(row["relname"])
             if table in BULK_TABLES:
-                owner, term = LOOKUP_COLUMNS[table][0], BULK_TABLES[table][0]
+                owner, term = LOOKUP_COLUMNS[table][0], BULK_TABLES[table].checksum_term
                 columns = f"{owner} AS owner, count(*), sum({term})::float8 AS checksum"
                 self._copy(f"{table}_totals", f"SELECT {columns} FROM {quoted} GROUP BY 1")  # noqa: S608
                 ensure_index(self._db, f"{table}_totals", "owner")

@@ -38,7 +38,7 @@ class SqliteBulkReader:
 
     def totals(self, table: str, owner: str) -> tuple[int, float]:
         """See `BulkReader`."""
-        term = BULK_TABLES[table][0].replace("octet_length", "length")  # new in SQLite 3.43
+        term = BULK_TABLES[table].checksum_term.replace("octet_length", "length")  # new in SQLite 3.43
         query = f"SELECT count(*), total({term}) FROM {table} WHERE {LOOKUP_COLUMNS[table][0]} = ?"  # noqa: S608
         count, checksum = self._db.execute(query, (owner,)).fetchone()
         return count, checksum
