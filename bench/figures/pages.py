@@ -17,6 +17,7 @@ STUDY_PAGE: Final = "docs/reference/study.md"
 
 PAGES: Final = ("README.md", "docs/reference/performance.md", STUDY_PAGE)
 PICTURES: Final = {
+    "docs/images/variants.png": (plots.variants, "variants"),
     "docs/images/headline.png": (plots.headline, "organisation"),
     "docs/images/failover.png": (plots.failover, "faults"),
 }
@@ -58,16 +59,20 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
 """The tables, which are followed by their commands. One is published if a page has a region of its name."""
 
 SUMMARIES: Final[dict[str, Callable[..., str]]] = {
+    "chart": summaries.chart,
+    "rivals": summaries.rivals,
     "answers": summaries.answers,
     "summary": summaries.beside_etcd,
     "overview": summaries.overview,
-    "headline": summaries.headline,
+    "headline": lambda _: "![Search latency as trainings are added](../images/headline.png)",
     "failover": lambda _: "![Throughput while the leader is killed and restarted](../images/failover.png)",
 }
 
 SOURCES: Final = {
     "regions": ("calibration", "regions"),
     "advice": ("team-wan3", "serving-wan3", "team-offices"),
+    "chart": ("variants",),
+    "rivals": ("etcd", "transactions"),
     "answers": ("variants",),
     "headline": ("organisation",),
     "failover": ("faults",),

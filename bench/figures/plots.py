@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from operator import itemgetter
+from statistics import fmean
 from typing import Final
 
 from bench.figures.saved import Saved
@@ -12,6 +13,24 @@ from bench.report.style import figure, render, thousands
 BLUE: Final = "#0072b2"
 GREY: Final = "#a9b0b8"
 DARK_GREY: Final = "#5b636b"
+
+
+def variants(saved: Saved) -> bytes:
+    """Draw the mean latency of a call under each protocol of ``make bench``, and the range of its repetitions."""
+    views = {view.name: view for view in saved.experiments}
+    titles = {"training": "A training, which writes", "serving": "A model server, which mostly reads"}
+    with figure(8, 2.6, columns=2, sharex=True, sharey=True) as (fig, grid):
+        for axes, (name, title) in zip(grid[0], titles.items(), strict=True):
+            for point in views[name].points:
+                times = [run.summary.mean_ms for run in point.usable]
+                mean = fmean(times)
+                axes.barh(point.label, mean, xerr=[[mean - min(times)], [max(times) - mean]], color=BLUE, capsize=3)
+                axes.annotate(f"{mean:.0f}", (max(times), point.label), (5, 0), textcoords="offset points", va="center")
+            axes.set(title=title, xlabel="mean time of a call in ms; lower is better")
+            axes.grid(visible=False, axis="y")
+            axes.margins(x=0.1)
+        grid[0][0].invert_yaxis()
+    return render(fig, "png")
 
 
 def headline(saved: Saved) -> bytes:

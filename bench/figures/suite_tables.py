@@ -32,7 +32,7 @@ def throughput_ratio(point: PointView, baseline: PointView) -> str:
 
 
 def variants(saved: Saved) -> str:
-    """Tabulate the figures of ``make bench`` by region. Like the README's, they are means over the repetitions."""
+    """Tabulate the figures of ``make bench`` by region. They are means over the repetitions."""
     names, rows = saved.experiments[0].region_names, []
     for view in saved.experiments:
         for point in view.points:

@@ -1,6 +1,7 @@
 """The README's figures, and the first screen of the performance page.
 
-Their rows are fixed, so a loss is shown as a win is. Each figure takes the caveats of its full table along.
+Their rows are fixed, so a loss is shown as a win is. The page gives each figure the caveats of its full table. The
+README has no room for those, so its comparison with etcd leaves out a figure that has one.
 """
 
 from __future__ import annotations
@@ -29,6 +30,31 @@ _REQUESTS: Final = {
     "pages of 500 keys, 2 callers": ("page", 2),
     "transactions of 128 puts, 4 callers": ("batch", 4),
 }
+
+
+def chart(saved: Saved) -> str:
+    """Show the plot of ``make bench``, and say what was measured."""
+    runs = [run for view in saved.experiments for run in view.runs]
+    round_trips = [link.declared_ms for run in runs if run.network for link in run.network.links if not link.client]
+    repetitions = min(len(point.usable) for view in saved.experiments for point in view.points)
+    return (
+        "![The latency of metadata calls under five protocols](docs/images/variants.png)\n\n"
+        "`make bench` times the metadata calls of users in three emulated regions, with round trips of "
+        f"{min(round_trips):g} to {max(round_trips):g} ms.\nThe error bars span {repetitions} repetitions. "
+        "`bodega` reads locally, and relies on clocks to do so."
+    )
+
+
+def rivals(etcd: Saved, transactions: Saved) -> str:
+    """List the loads at which Synod is faster than etcd, and those at which it is slower."""
+    views = {view.name: view for saved in (etcd, transactions) for view in saved.experiments}
+    loads: dict[str, list[str]] = {"faster": [], "slower": []}
+    for title, (name, callers) in _REQUESTS.items():
+        points = etcd_tables.points_at(views[name], callers)
+        if (outcome := etcd_tables.compare_with_etcd(points)) in loads:
+            ratio = throughput_ratio(points["synod"], points["etcd"]).partition(" ")[0]
+            loads[outcome].append(f"{title.replace(', ', ' with ')} ({ratio})")
+    return "\n".join(f"- **Synod is {outcome}** at {'; '.join(each) or 'none'}." for outcome, each in loads.items())
 
 
 def answers(saved: Saved) -> str:
@@ -76,14 +102,3 @@ def overview(pauses: Saved, idle: Saved, organisation: Saved, mlflow: Saved) -> 
 
 def _sustained(saved: Saved) -> list[str]:
     return [numbers(saved.output["sides"][side]["sustained"]) for side in ("Synod", "MLflow")]
-
-
-def headline(saved: Saved) -> str:
-    """Caption the README's plot."""
-    own, other = _sustained(saved)
-    return (
-        "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
-        f"In one run on two cores, with 20 s at each load, Synod sustained {own} live trainings while a search of their"
-        f" runs took\nunder a second. MLflow's server on PostgreSQL sustained {other}. Both counts vary with the "
-        "machine's speed\n([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
-    )

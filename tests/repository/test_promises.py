@@ -161,6 +161,12 @@ def test_every_release_in_the_changelog_is_recorded():
     assert (ROOT / "tests/formats/releases" / versions[0] / "files.tar.xz").is_file()
 
 
+def test_every_release_but_the_first_begins_with_its_upgrade_steps():
+    *later, _first = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## [")[1:]
+    bodies = [each.partition("\n")[2].strip() for each in later]
+    assert [body[:20] for body in bodies if body] == ["### When you upgrade"] * sum(map(bool, bodies))
+
+
 def lost_flags(before, now):
     """Describe each command line that the release accepted and this version does not."""
     lost = []

@@ -17,3 +17,14 @@ def test_the_tracked_training(tmp_path, monkeypatch):
     report = []
     test = doctest.DocTestParser().get_doctest(session, {}, "README.md", None, 0)
     assert doctest.DocTestRunner().run(test, out=report.append) == (0, 6), "".join(report)
+
+
+def prose_words(text):
+    """Count the words outside code blocks, comments and the addresses of links."""
+    return len(re.findall(r"\w\S*", re.sub(r"```.*?```|<!--.*?-->|\]\(.*?\)", " ", text, flags=re.DOTALL)))
+
+
+def test_the_readme_and_the_changelog_stay_short():
+    assert prose_words("[a link](to/a/page.md) | - two ```code```") == 3
+    assert prose_words(README) <= 600
+    assert len((DOCS.parent / "CHANGELOG.md").read_text().split()) <= 6000
