@@ -116,13 +116,6 @@ class MemoryStore:
         twin._tables = {table: rows.copy() for table, rows in self._tables.items()}
         return twin
 
-    def committed_copy(self) -> MemoryStore:
-        """Return an independent copy as of the last commit, as a restart would find it."""
-        twin = self.copy()
-        twin._undo = dict(self._undo)
-        twin.crash()
-        return twin
-
     def contents(self) -> dict[str, dict[bytes, bytes]]:
         """Return all items by table and key, without empty tables."""
         return {table: dict(rows) for table, rows in sorted(self._tables.items()) if rows}

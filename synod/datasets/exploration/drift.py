@@ -213,7 +213,7 @@ def _ordered_view(before: NDArray[Any], after: NDArray[Any], level: float, stati
 def _show(value: Any) -> str:
     if isinstance(value, np.datetime64):
         return str(np.datetime_as_string(value.astype("M8[s]"), "auto"))
-    return f"{value / np.timedelta64(1, 's'):.6g} s" if isinstance(value, np.timedelta64) else f"{value:,.6g}"
+    return f"{value / np.timedelta64(1, 's'):.6g} s" if isinstance(value, np.timedelta64) else f"{value:.8g}"
 
 
 def _category_view(before: Any, after: Any, level: float) -> _View:

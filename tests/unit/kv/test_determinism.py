@@ -40,7 +40,7 @@ def replay(commands: Sequence[Command], cuts: Container[int], commits: Container
         answers += [outcome.encoded() for outcome in machine.apply(position, together)]
         if position in commits:
             machine.commit()
-            store = store.committed_copy()
+            store = store.copy()
             machine = StateMachine(store, sessions_max=SESSIONS_MAX)
     digest = machine.digest()
     return answers, (digest.revision, digest.keys, digest.digest), machine.compacted

@@ -110,10 +110,8 @@ class TestMemoryStore:
         store.put("u", b"x", b"")
         store.clear()
         store.put("t", b"z", b"")
-        twin = store.committed_copy()
         store.crash()
         assert store.contents() == {"t": dict(ROWS)}
-        assert twin.contents() == store.contents()
 
     def test_a_copy_is_independent(self):
         store = MemoryStore()
