@@ -12,8 +12,9 @@ import numpy as np
 
 from bench.detection.accuracy import measure_accuracy
 from bench.detection.curves import FALL_MAX, THRESHOLDS, label_counts, largest_fall, leave_one_out, measure
+from bench.detection.planted import AMOUNT_KINDS, CATEGORY_KINDS, measure_planted
 from bench.detection.tables import GENERATORS, Pair
-from synod.datasets.detection import TableError, read_table
+from synod.datasets.detection import Table, TableError, read_table
 from synod.datasets.detection.detector import THRESHOLD
 from synod.datasets.detection.error_injection import KINDS, inject_errors
 from synod.datasets.detection.model import Settings
@@ -25,11 +26,18 @@ from synod.datasets.detection.model import Settings
 @click.option("--generated/--no-generated", default=True, help="Whether to add ten generated tables of 2,000 rows.")
 @click.option("--try", "changes", multiple=True, metavar="NAME=NUMBER", help="A candidate fine-tuning setting.")
 @click.option("--accuracy", is_flag=True, help="Print recall by kind of value, and false alarms, instead of curves.")
-def main(paths: Sequence[Path], *, draws: int, generated: bool, changes: Sequence[str], accuracy: bool) -> None:
+@click.option("--plant", metavar="COLUMN", help="Plant wrong amounts or categories in this column of each clean table.")
+def main(
+    paths: Sequence[Path], *, draws: int, generated: bool, changes: Sequence[str], accuracy: bool, plant: str | None
+) -> None:
     """Print F1 against the number of labelled rows, up to 5 %. Exit with status 1 if labels lower it.
 
     A path is a directory with dirty.csv and clean.csv, or a clean table into which errors are injected.
     """
+    if plant is not None:
+        for name, (_, clean) in _tables(paths, generated=False):
+            _print_planted(name, clean, plant, draws)
+        return
     if accuracy:
         for name, (dirty, clean) in _tables(paths, generated=generated):
             figures = (f"{key} {value:.3f}" for key, value in measure_accuracy(dirty, clean, draws)._asdict().items())
@@ -53,6 +61,15 @@ def main(paths: Sequence[Path], *, draws: int, generated: bool, changes: Sequenc
             click.echo(f"{name:<12} {_scores(*held_out[-1])}  {choice}")
         click.echo(f"{'mean':<12} {_scores(*np.mean(held_out, axis=0))}")
     sys.exit(int(max(falls, default=0) > FALL_MAX))
+
+
+def _print_planted(name: str, clean: Table, column: str, draws: int) -> None:
+    if column not in clean.names:
+        raise click.UsageError(f"{name} has no column {column!r}")
+    place = clean.names.index(column)
+    for kind in AMOUNT_KINDS if clean.columns[place].is_numeric else CATEGORY_KINDS:
+        figures = (f"{key} {value:.3f}" for key, value in measure_planted(clean, place, kind, draws)._asdict().items())
+        click.echo(f"{name:<12} {kind:<14} {'  '.join(figures)}")
 
 
 def _scores(f1: float, precision: float, recall: float) -> str:

@@ -13,6 +13,7 @@ from threadpoolctl import threadpool_limits
 from synod.datasets.detection.canonical import CanonicalTable
 from synod.datasets.detection.consistency import RowCheck, withdraw_conflicts
 from synod.datasets.detection.constraints import parse
+from synod.datasets.detection.cross_checks import CrossChecks
 from synod.datasets.detection.dependencies import Dependency, discover, present_codes
 from synod.datasets.detection.findings import Findings
 from synod.datasets.detection.isolation import isolated_errors
@@ -81,8 +82,14 @@ class Detector:
     def _signals(self) -> Signals:
         return Signals(self._canonical.table)
 
+    @functools.cached_property
+    def _cross_checks(self) -> CrossChecks:
+        with threadpool_limits(limits=1, user_api="blas"):
+            unlabelled = self._model.predict(Labels.from_cells(()), Settings())
+            return CrossChecks(self._canonical.table, unlabelled >= THRESHOLD)
+
     def __getstate__(self) -> dict[str, Any]:
-        caches = {"_canonical", "_signals", "_variant"}
+        caches = {"_canonical", "_signals", "_cross_checks", "_variant"}
         return {name: value for name, value in vars(self).items() if name not in caches}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -123,6 +130,7 @@ class Detector:
             if explained.sum() >= FOLDS:  # with fewer, cross-validation could not reject what is learned from them
                 self._generalize(substitutions, general, predictions, held_out, settings)
         self._signals.apply(general, held_out, predictions, THRESHOLD)
+        self._cross_checks.apply(labels, predictions)
         flag_outliers(table, labels, predictions)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)

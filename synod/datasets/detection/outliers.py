@@ -61,7 +61,7 @@ def _positions(column: Column) -> Floats | None:
     if column.typed is not None and column.typed.family == "time":
         return np.where(column.is_null, np.nan, column.typed.keys())
     if column.is_numeric:
-        return None if _are_codes(column.values, column.numbers) else np.where(column.is_null, np.nan, column.numbers)
+        return None if are_codes(column.values, column.numbers) else np.where(column.is_null, np.nan, column.numbers)
     if column.typed is not None and column.typed.family == "number":  # declared, such as $1,200
         return np.where(column.is_null, np.nan, np.nan_to_num(column.typed.keys(), posinf=np.nan, neginf=np.nan))
     times = (parse_time(column.notation.normalize(value)) if value[:1].isdigit() else None for value in column.values)
@@ -70,7 +70,7 @@ def _positions(column: Column) -> Floats | None:
     return seconds if time_count and time_count >= NUMERIC_SHARE_MIN * column.counts[column.is_present].sum() else None
 
 
-def _are_codes(values: tuple[str, ...], numbers: Floats) -> bool:
+def are_codes(values: tuple[str, ...], numbers: Floats) -> bool:
     texts = [values[code] for code in np.flatnonzero(~np.isnan(numbers))]
     return len(texts[0]) >= CODE_DIGITS_MIN and all(each.isdecimal() and len(each) == len(texts[0]) for each in texts)
 

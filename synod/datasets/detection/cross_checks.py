@@ -1,0 +1,82 @@
+"""Checks cells against models of the rest of their row: amounts by regression, and categories by the free text.
+
+The models need no labels, and apply after the stages that learn from labels. So a sample that shows only typos cannot
+hide the amounts in another unit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from synod.datasets.detection.amounts import Amounts, read_numbers
+from synod.datasets.detection.attribution import score_amounts
+from synod.datasets.detection.discrepancies import CLEAR_SCORE, DOUBTFUL_SCORE, weigh_by_labels
+from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.predictions import Predictions
+from synod.datasets.detection.table import Bits, Floats, Table
+from synod.datasets.detection.text_categories import score_categories
+
+GROUP_COLUMNS: Final = 40
+"""More numeric columns are split into groups of adjacent ones, so that the time grows linearly with their number."""
+DOUBTED_CELLS_MIN: Final = 3
+"""Chance gives most columns a cell or two that both the classifier and the regression doubt."""
+
+
+class _Suspects(NamedTuple):
+    """The scores of one column by one check."""
+
+    place: int
+    scores: Floats
+    offsets: Floats
+    """By how much each cell misses its prediction, in any number of measures, as (measures, rows)."""
+
+    def weigh(self, labels: Labels) -> Floats:
+        """Return the scores, given the labels.
+
+        A labelled cell of a correct row clears those that miss by just as much: they have the same fee or discount.
+        """
+        scores = weigh_by_labels(self.scores, self.place, labels)
+        right = np.setdiff1d(labels.rows[labels.columns == self.place], labels.rows[labels.wrong > 0])
+        for offsets in self.offsets:
+            scores = np.where(np.isin(offsets, offsets[right]), 0, scores)
+        return scores
+
+
+class CrossChecks:
+    """The cells of one table that contradict their row.
+
+    ``is_anomalous``, as (columns, rows), are the cells that the classifier flags without labels.
+    """
+
+    def __init__(self, table: Table, is_anomalous: Bits) -> None:
+        self._categories = score_categories(table)
+        self._suspects = [_Suspects(k, each.scores, np.zeros((0, table.rows))) for k, each in self._categories.items()]
+        self._suspects += [each for each in _check_amounts(table, is_anomalous) if each.scores.any()]
+
+    def apply(self, labels: Labels, predictions: Predictions) -> None:
+        """Raise the scores of the suspects, and suggest categories."""
+        probabilities = predictions.probabilities
+        for suspects in self._suspects:
+            probabilities[suspects.place] = np.maximum(probabilities[suspects.place], suspects.weigh(labels))
+        for place, each in self._categories.items():
+            predictions.suggest(place, each.suggested)
+
+
+def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
+    numeric = {k: numbers for k, column in enumerate(table.columns) if (numbers := read_numbers(column)) is not None}
+    if not numeric:
+        return
+    for group in np.array_split(list(numeric), -(-len(numeric) // GROUP_COLUMNS)):
+        amounts = Amounts(np.column_stack([numeric[k] for k in group]))
+        scores, is_unusual = score_amounts(amounts)
+        for at in amounts.fits:
+            place, offsets = int(group[at]), amounts.offsets(at)
+            yield _Suspects(place, scores[:, at].copy(), offsets)
+            # Labels of other errors teach the classifier to drop its anomalies, most of which are indeed correct.
+            # Those that the regression doubts too are kept, until labels of their own speak against them.
+            is_doubted = is_unusual[:, at] & is_anomalous[place] & (scores[:, at] < CLEAR_SCORE)
+            if is_doubted.sum() >= DOUBTED_CELLS_MIN:
+                yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, offsets)
