@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
+from synod.datasets.detection.dependencies import GROUP_MIN
 from synod.datasets.detection.findings import Finding
 from synod.datasets.detection.labels import (
     Labels,
@@ -26,7 +27,7 @@ from synod.datasets.detection.labels import (
 )
 from synod.datasets.detection.omissions import Omissions
 from synod.datasets.detection.origin import Origin, RowLocator
-from synod.datasets.detection.row_index import Agreement, RowIndex
+from synod.datasets.detection.row_index import Agreement, Cells, RowIndex
 from synod.datasets.detection.spreadsheets import (
     PANDAS_NULLS,
     REWRITTEN,
@@ -279,17 +280,18 @@ class LabelReader:
         ]
         has_placeholders = any(cell in PANDAS_NULLS for row in rows for cell in row)
         self._evidence = SpreadsheetEvidence(rewrites, is_workbook=self._is_workbook, has_placeholders=has_placeholders)
+        by_number = dict(lines)
         for cells, shown in parsed:
-            yield from self._read_row(cells, shown)
+            yield from self._read_row(cells, shown, by_number)
 
-    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str]) -> Iterator[_Label]:
+    def _read_row(self, cells: Mapping[int, _Cell], shown: Cells, lines: Mapping[int, Cells]) -> Iterator[_Label]:
         rights = {}
         for k, cell in cells.items():
             if shown[k] in spellings(cell.value):
                 rights[k] = cell.value
             else:
                 rights[k] = self._unedited_proposal(cell, shown[k]) or self._as_typed(cell, unescaped(shown[k]))
-        is_foreign = self._check_row(cells, rights)
+        is_foreign = self._check_row(cells, rights, lines)
         for k, cell in cells.items():
             right = rights[k]
             is_wrong = right != cell.value
@@ -360,8 +362,8 @@ class LabelReader:
         except TableError as error:
             raise (self._with_advice(error) if is_moved else error) from None
 
-    def _check_row(self, cells: Mapping[int, _Cell], rights: Mapping[int, str]) -> bool:
-        """Return True if a corrected row has too little of its own row to be trusted.
+    def _check_row(self, cells: Mapping[int, _Cell], rights: Cells, lines: Mapping[int, Cells]) -> bool:
+        """Return True if a corrected row has too little of its own row to be trusted. ``lines`` are the whole file's.
 
         Raises:
             TableError: It matches another row better than its own.
@@ -382,7 +384,8 @@ class LabelReader:
                 is_other_row = is_identified and len(replaced) > 1
             else:
                 is_other_row = is_identified or len(replaced) > 1
-            if is_other_row and first.is_recorded and self._keeps_identity(own, *rival):
+            keeps_identity = first.is_recorded and self._keeps_identity(own, *rival)
+            if is_other_row and (keeps_identity or self._is_twin(line, edits, rival[0], lines)):
                 self._warn(
                     f"the corrected row {first.number + 1} resembles row {rival[0] + 1} of the table. Its corrections "
                     "count, so make sure that they are in the right line"
@@ -406,6 +409,26 @@ class LabelReader:
         if self._origin is None or not self._is_same_table or rival_row in self._origin.rows:
             return False
         return own.identifying > 1 or own.cells > rival.cells
+
+    def _is_twin(self, line: Cells, edits: set[int], rival: int, lines: Mapping[int, Cells]) -> bool:
+        """Return True if a line is its own row, and its few edits only restore what that shares with a similar row.
+
+        Two buildings of one estate share their coordinates, so correcting those makes one resemble the other. The line
+        still has a cell that tells them apart. If the other row has given up a shared value in its own line, some of
+        the file's columns were sorted without the others.
+        """
+        if self._origin is not None and not self._is_same_table:
+            return False
+        theirs = {k: self._table.value(rival, k) for k in line}
+        shared = {k for k in line if theirs[k] == line[k]}
+        # A misnumbered line of the other row would differ from it too, where it corrects a typo or a rare value.
+        is_distinct = any(
+            not self._is_obvious_error(k, theirs[k], line[k])
+            and self._index.count(k, line[k]) < GROUP_MIN * self._index.count(k, theirs[k])
+            for k in line.keys() - shared - edits
+        )
+        is_exchanged = rival in lines and not all(shows(lines[rival][k], theirs[k]) for k in shared & edits)
+        return is_distinct and not is_exchanged and 3 * len(edits) <= len(line) < 2 * len(shared)
 
     def _is_obvious_error(self, column: int, value: str, right: str) -> bool:
         is_more_frequent = self._index.count(column, right) > self._index.count(column, value)
