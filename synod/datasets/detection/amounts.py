@@ -1,4 +1,4 @@
-"""Finds amounts that contradict the other numbers of their row: in another unit, or taken from another row.
+"""Predicts each amount from the other numbers of its row.
 
 Each numeric column is regressed on the others, as a sum and as a product, and the better fit predicts it. Residuals are
 differences of logarithms, so that they mean the same for small and large amounts.
@@ -12,7 +12,6 @@ from typing import Final
 import numpy as np
 
 from synod.datasets.detection.cells import Column
-from synod.datasets.detection.discrepancies import CLEAR_SCORE, CLEAR_SHARE_MAX, POWER_LAW, score_discrepancies
 from synod.datasets.detection.outliers import are_codes
 from synod.datasets.detection.robust_regression import LinearModel, fit_robustly
 from synod.datasets.detection.table import Bits, Floats, Ints
@@ -25,7 +24,9 @@ DISTINCT_MIN: Final = 15
 MAGNITUDE_MAX: Final = 1e30
 """Larger numbers, and those below its inverse, could overflow the sums of squares."""
 LOG_MAX: Final = 150.0
+"""A predicted logarithm is clipped here, for the same reason."""
 ONE_SIGN_SHARE: Final = 0.98
+"""A column stays away from 0 if this share of its numbers have one sign."""
 
 OUTER_SHARE: Final = 0.05
 """A column's range leaves out this share of its numbers at each end."""
@@ -40,13 +41,6 @@ ORDINARY_SPREADS: Final = 3.0
 BETTER_FACTOR: Final = 1.2
 """One fit is clearly better than another if that has this many times its cost."""
 TENFOLD: Final = float(np.log(10))
-CLUSTER_MARGIN_MAX: Final = 0.2
-LOOSE_SHARE_MAX: Final = 0.07
-"""If more residuals of a loose fit are clear, the column mixes two kinds of number, such as old and new ids."""
-SUBGROUP_ROWS_MIN: Final = 20
-MINORITY_SHARE_MIN: Final = 0.15
-POWERS_SHARE_MIN: Final = 0.8
-"""Any number of clear residuals are errors if this share of them are powers of ten, as in a batch in cents."""
 POWER_TOLERANCE_MAX: Final = 0.5
 """With a wider tolerance, any residual would be near a power of ten."""
 
@@ -73,7 +67,8 @@ class Fit:
     @property
     def cost(self) -> float:
         """How poorly it fits, also beyond the median. A sum extrapolates worse, so it must be clearly better."""
-        return float(self.spread + np.nanquantile(np.abs(self.residuals), 0.85)) * (BETTER_FACTOR if self.is_sum else 1)
+        tail = min(np.nanquantile(np.abs(self.residuals), 0.85), 10 * self.spread)  # any further out, it may be errors
+        return float(self.spread + tail) * (BETTER_FACTOR if self.is_sum else 1)
 
     @property
     def is_close(self) -> bool:
@@ -104,10 +99,10 @@ class Amounts:
     """Numeric columns, given as (rows, columns), with a regression for each one that holds amounts."""
 
     def __init__(self, numbers: Floats) -> None:
-        self._numbers = numbers
-        self._units = np.array([_linear_range(column) for column in numbers.T])
-        self.logs: Floats = np.arcsinh(numbers / self._units)
-        """A logarithm of each number, which is linear near 0."""
+        self.numbers = numbers
+        self.units = np.array([_linear_range(column) for column in numbers.T])
+        """For each column, the size below which its logarithm is linear."""
+        self.logs: Floats = np.arcsinh(numbers / self.units)
         self.sample = np.random.default_rng(0).permutation(len(numbers))[:SAMPLE_ROWS]
         self._is_extreme = np.isnan(_without_extremes(self.logs))
         self.fits = self._fit_all(self.sample)
@@ -122,12 +117,14 @@ class Amounts:
                     self.fits[k] = fit
 
     def _fit_all(self, rows: Ints) -> dict[int, Fit]:
-        linear, logs = _without_extremes(self._numbers[rows]), _without_extremes(self.logs[rows])
+        if np.isnan(self.numbers[rows]).all(axis=0).any():
+            return {}
+        linear, logs = _without_extremes(self.numbers[rows]), _without_extremes(self.logs[rows])
         return {k: fit for k in range(linear.shape[1]) if (fit := self._fit(k, linear, logs)) is not None}
 
     def _fit(self, k: int, linear: Floats, logs: Floats) -> Fit | None:
         """Return the better regression on some rows' numbers or logarithms, or None if they are no amounts."""
-        cells, unit = linear[:, k], self._units[k]
+        cells, unit = linear[:, k], self.units[k]
         values, counts = np.unique(cells[~np.isnan(cells)], return_counts=True)
         # If most cells have one value, such as 0, predicting it for all would look like a close fit.
         if len(values) < DISTINCT_MIN or 2 * counts.max() > counts.sum():
@@ -138,17 +135,17 @@ class Amounts:
         low, high = np.nanquantile(logs[:, k], [0.25, 0.75])
         fits = []
         for model, is_sum in ((as_product, False), (as_sum, True)):
-            predicted = np.arcsinh(model.predict(self._numbers) / unit) if is_sum else model.predict(self.logs)
+            predicted = np.arcsinh(model.predict(self.numbers) / unit) if is_sum else model.predict(self.logs)
             predicted[self._is_extreme[:, model.predictors].any(axis=1)] = np.nan  # the predictor is the likelier error
             residuals = self.logs[:, k] - predicted
             if len(known := residuals[~np.isnan(residuals)]) >= ROWS_MIN:
                 spread = max(np.median(np.abs(known)) / NORMAL_MEDIAN, rounding, SPREAD_MIN * (high - low))
-                decades = _log_sizes(self._numbers[:, k]) - _log_sizes(self._to_numbers(predicted, k))
+                decades = _log_sizes(self.numbers[:, k]) - _log_sizes(self._to_numbers(predicted, k))
                 fits.append(Fit(predicted, residuals, decades, model, is_sum, float(spread)))
         return min(fits, key=lambda each: each.cost, default=None)
 
     def _to_numbers(self, logs: Floats, columns: int | slice) -> Floats:
-        return np.asarray(np.sinh(np.clip(logs, -LOG_MAX, LOG_MAX)) * self._units[columns])
+        return np.asarray(np.sinh(np.clip(logs, -LOG_MAX, LOG_MAX)) * self.units[columns])
 
     def residuals(self, logs: Floats) -> Floats:
         """Return the residuals that rows of logarithms would have, in spreads, as (fits, rows)."""
@@ -156,71 +153,17 @@ class Amounts:
         found = []
         for k, fit in self.fits.items():
             model = fit.model
-            predicted = np.arcsinh(model.predict(numbers) / self._units[k]) if fit.is_sum else model.predict(logs)
+            predicted = np.arcsinh(model.predict(numbers) / self.units[k]) if fit.is_sum else model.predict(logs)
             found.append((logs[:, k] - predicted) / fit.spread)
         return np.array(found)
 
     def offsets(self, k: int) -> Floats:
         """Return the rounded difference and ratio of each unusual amount to its prediction, as (2, rows); else NaN."""
-        fit, cells = self.fits[k], self._numbers[:, k]
+        fit, cells = self.fits[k], self.numbers[:, k]
         predicted = self._to_numbers(fit.predicted, k)
         step = np.diff(np.unique(cells[~np.isnan(cells)])).min()
         offsets = np.round([(cells - predicted) / step, fit.residuals / min(fit.spread, 0.01)])
         return np.where(np.abs(fit.residuals) > fit.ordinary, offsets, np.nan)
-
-    def score(self, k: int) -> Floats:
-        """Score a column's residuals against those of the smallest errors that stand out in it.
-
-        Only a close fit shows an amount from another row. A loose one still shows a factor of 10, 100 or 1,000.
-        """
-        fit, logs = self.fits[k], self.logs[:, k]
-        if self._may_be_keys(k):
-            return np.zeros(len(logs))
-        sizes = np.abs(fit.residuals)
-        yardsticks = [(sizes, np.roll(logs[self.sample], 1) - fit.predicted[self.sample])]
-        scalable = np.where(logs == 0, np.nan, sizes)  # no factor gives 0
-        # The errors of one factor form a narrow cluster. The margin puts all of it beyond a clear discrepancy.
-        unscaled = fit.residuals[self.sample] - min(fit.ordinary, CLUSTER_MARGIN_MAX)
-        yardsticks += [(scalable, unscaled + decades * TENFOLD) for decades in (1, 2, 3)]
-        for discrepancies, of_errors in yardsticks:
-            scores = score_discrepancies(discrepancies, np.abs(of_errors), tail=POWER_LAW, ordinary=fit.ordinary)
-            is_clear = scores >= CLEAR_SCORE
-            if not is_clear.any() or _is_subgroup(fit, is_clear):
-                continue
-            if is_clear.mean() <= (CLEAR_SHARE_MAX if fit.is_close else LOOSE_SHARE_MAX):
-                return scores
-            if fit.is_close and fit.is_power_of_ten[is_clear].mean() >= POWERS_SHARE_MIN:
-                return np.asarray(scores * fit.is_power_of_ten)
-        return np.zeros(len(logs))
-
-    def _may_be_keys(self, k: int) -> bool:
-        """Return True for integers that all differ, and that no other column predicts. Their size may mean nothing."""
-        cells = self._numbers[~np.isnan(self._numbers[:, k]), k]
-        return (
-            not len(self.fits[k].model.predictors)
-            and not (cells % 1).any()
-            and len(np.unique(cells)) > 0.99 * len(cells)
-        )
-
-    def may_be_codes(self, k: int) -> bool:
-        """Return True for integers that fill their range, as those of districts do, unless the row determines them."""
-        cells = self._numbers[:, k]
-        low, high = np.nanquantile(cells, [OUTER_SHARE, 1 - OUTER_SHARE])
-        inner = np.unique(cells[(cells >= low) & (cells <= high)])
-        if (inner % 1).any() or 2 * len(inner) <= high - low:
-            return False
-        is_exact = np.abs(self.fits[k].residuals) * np.hypot(cells, self._units[k]) <= 0.5
-        return bool(is_exact.mean() < 0.75)
-
-
-def _is_subgroup(fit: Fit, is_clear: Bits) -> bool:
-    """Return True if the clear residuals seem to be of rows with another relation, such as loans that were paid early.
-
-    Amounts from other rows miss in both directions, and those in another unit miss by a power of ten.
-    """
-    above = np.mean(fit.residuals[is_clear] > 0)
-    is_one_sided = is_clear.sum() >= SUBGROUP_ROWS_MIN and min(above, 1 - above) < MINORITY_SHARE_MIN
-    return bool(is_one_sided and fit.is_power_of_ten[is_clear].mean() < 0.5)
 
 
 def _log_sizes(numbers: Floats) -> Floats:

@@ -12,12 +12,8 @@ from typing import Final
 import numpy as np
 
 from synod.datasets.detection.amounts import ROWS_MIN, Amounts, Fit
-from synod.datasets.detection.discrepancies import CLEAR_SCORE, DOUBTFUL_SCORE
 from synod.datasets.detection.table import Bits, Floats, Ints
 
-CLEAR_SHARE: Final = 0.5
-DOUBTFUL_SHARE: Final = 0.15
-"""A suspect with the first share of its row's evidence keeps its score. With the second it is still flagged."""
 TAIL_DEGREES: Final = 8.0
 """The degrees of freedom of the multivariate t distribution of ordinary rows."""
 RIDGE: Final = 1e-3
@@ -27,43 +23,37 @@ POWER_LIKELIHOOD: Final = 0.04
 ROUNDS: Final = 3
 
 
-def score_amounts(amounts: Amounts) -> tuple[Floats, Bits]:
-    """Return each cell's score, and whether it has an unusual residual that no suspect explains, as (rows, columns)."""
-    scores, is_unusual = np.zeros(amounts.logs.shape), np.zeros(amounts.logs.shape, dtype=bool)
-    related = np.eye(amounts.logs.shape[1])
-    for k, fit in amounts.fits.items():
-        related[k, fit.model.predictors] = related[fit.model.predictors, k] = 1
-        if not amounts.may_be_codes(k):
-            scores[:, k], is_unusual[:, k] = amounts.score(k), np.abs(fit.residuals) > fit.ordinary
-    if (is_suspect := scores.any(axis=1)).any():
-        shares = _attribute(amounts, is_suspect, related)
-        limits = np.interp(shares, [0, DOUBTFUL_SHARE, CLEAR_SHARE], [0, DOUBTFUL_SCORE, CLEAR_SCORE])
-        scores[is_suspect] = np.minimum(scores[is_suspect], limits)
-    return scores, is_unusual & ((scores >= DOUBTFUL_SCORE) @ related == 0)
+def attribute(amounts: Amounts, is_suspect: Bits, related: Floats) -> Floats:
+    """Return the share of the evidence that each cell of the suspect rows has.
 
-
-def _attribute(amounts: Amounts, is_suspect: Bits, related: Floats) -> Floats:
-    """Return the share of the evidence that each cell of the suspect rows has."""
+    ``related`` is 1 for each pair of columns of which one predicts the other, and on the diagonal.
+    """
     rows, density = np.flatnonzero(is_suspect), _RowDensity(amounts.logs[amounts.sample], ~is_suspect[amounts.sample])
     evidence = np.full((len(rows), len(related)), -np.inf)
+    misfit_before = _misfit(amounts, amounts.logs[rows])
     for k, fit in amounts.fits.items():
-        is_candidate = np.abs(fit.residuals[rows]) > fit.ordinary
-        candidates = rows[is_candidate]
-        corrected = amounts.logs[candidates]
-        corrected[:, k] = fit.predicted[candidates]
-        # The joint density is too coarse for a sum, so the regressions' residuals count too, as t distributed.
-        misfit = np.nansum(2 * np.log1p(amounts.residuals(corrected) ** 2 / 3), axis=0)
-        as_error = _log_error_likelihood(amounts.logs[:, k], fit, candidates)
-        evidence[is_candidate, k] = density.log(corrected) - misfit + as_error
+        candidates = np.flatnonzero(np.abs(fit.residuals[rows]) > fit.ordinary)
+        corrected = amounts.logs[rows[candidates]]
+        corrected[:, k] = fit.predicted[rows[candidates]]
+        # The joint density is too coarse for a sum, so the regressions count too. They also clear a number whose
+        # correction would make its row fit worse, such as a small part of a total that adds up.
+        misfit = _misfit(amounts, corrected)
+        found = density.log(corrected) - misfit + _log_error_likelihood(amounts.logs[:, k], fit, rows[candidates])
+        evidence[candidates, k] = np.where(misfit < misfit_before[candidates], found, -np.inf)
     shares = _share_out(evidence, related)
     for _ in range(ROUNDS):  # errors cluster in columns, so those of a column's other rows are evidence too
         shares = _share_out(evidence + np.log(shares.sum(axis=0) - shares + 0.5), related)
     return shares
 
 
+def _misfit(amounts: Amounts, logs: Floats) -> Floats:
+    """Return each row's negative log-likelihood in all regressions, whose residuals have a t distribution."""
+    return np.asarray(np.nansum(2 * np.log1p(amounts.residuals(logs) ** 2 / 3), axis=0))
+
+
 def _share_out(evidence: Floats, related: Floats) -> Floats:
     """Return each cell's share among the cells of its row that predict it, or that it predicts."""
-    odds = np.exp(evidence - evidence.max(axis=1, keepdims=True))
+    odds = np.exp(evidence - evidence.max(axis=1, keepdims=True, initial=np.finfo(float).min))
     return np.asarray(odds / np.maximum(odds @ related, np.finfo(float).tiny))
 
 

@@ -1,20 +1,22 @@
-"""Checks cells against models of the rest of their row: amounts by regression, and categories by the free text.
+"""Checks that need no labels: of amounts by regression, of categories by the free text, and of malformed values.
 
-The models need no labels, and apply after the stages that learn from labels. So a sample that shows only typos cannot
+They apply after the stages that learn from labels. So a sample that shows only typos cannot
 hide the amounts in another unit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
 
+from synod.datasets.detection.amount_errors import score_amounts
 from synod.datasets.detection.amounts import Amounts, read_numbers
-from synod.datasets.detection.attribution import score_amounts
 from synod.datasets.detection.discrepancies import CLEAR_SCORE, DOUBTFUL_SCORE, weigh_by_labels
 from synod.datasets.detection.labels import Labels
+from synod.datasets.detection.malformed import find_malformed
 from synod.datasets.detection.predictions import Predictions
 from synod.datasets.detection.table import Bits, Floats, Table
 from synod.datasets.detection.text_categories import score_categories
@@ -30,8 +32,8 @@ class _Suspects(NamedTuple):
 
     place: int
     scores: Floats
-    offsets: Floats
-    """By how much each cell misses its prediction, in any number of measures, as (measures, rows)."""
+    offsets: Iterable[Floats] = ()
+    """By how much each cell misses its prediction, in any number of measures."""
 
     def weigh(self, labels: Labels) -> Floats:
         """Return the scores, given the labels.
@@ -46,15 +48,16 @@ class _Suspects(NamedTuple):
 
 
 class CrossChecks:
-    """The cells of one table that contradict their row.
+    """The suspects of one table.
 
     ``is_anomalous``, as (columns, rows), are the cells that the classifier flags without labels.
     """
 
     def __init__(self, table: Table, is_anomalous: Bits) -> None:
         self._categories = score_categories(table)
-        self._suspects = [_Suspects(k, each.scores, np.zeros((0, table.rows))) for k, each in self._categories.items()]
-        self._suspects += [each for each in _check_amounts(table, is_anomalous) if each.scores.any()]
+        self._suspects = [_Suspects(k, each.scores) for k, each in self._categories.items()]
+        found = chain(_check_amounts(table, is_anomalous), _check_texts(table))
+        self._suspects += [each for each in found if each.scores.any()]
 
     def apply(self, labels: Labels, predictions: Predictions) -> None:
         """Raise the scores of the suspects, and suggest categories."""
@@ -63,6 +66,11 @@ class CrossChecks:
             probabilities[suspects.place] = np.maximum(probabilities[suspects.place], suspects.weigh(labels))
         for place, each in self._categories.items():
             predictions.suggest(place, each.suggested)
+
+
+def _check_texts(table: Table) -> Iterator[_Suspects]:
+    for place, column in enumerate(table.columns):
+        yield _Suspects(place, CLEAR_SCORE * find_malformed(column))
 
 
 def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
