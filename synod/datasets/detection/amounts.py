@@ -177,7 +177,8 @@ def _linear_range(cells: Floats) -> float:
     if not len(sizes):
         return 1.0
     has_one_sign = max((cells > 0).sum(), (cells < 0).sum()) >= ONE_SIGN_SHARE * len(cells)
-    return float(np.quantile(sizes, OUTER_SHARE) / 10 if has_one_sign else np.median(sizes))
+    # An amount that is 1,000 times too small must still be on the logarithmic part of the scale.
+    return float(np.quantile(sizes, OUTER_SHARE) / 1000 if has_one_sign else np.median(sizes))
 
 
 def _without_extremes(matrix: Floats) -> Floats:
