@@ -47,7 +47,8 @@ def score_amounts(amounts: Amounts) -> tuple[Floats, Bits]:
         is_unusual[:, k] = np.abs(fit.residuals) > fit.ordinary
         if not _may_be_keys(amounts, k):
             scores[:, k] = _score_column(amounts, k)
-    if (is_suspect := scores.any(axis=1)).any():
+    is_suspect = np.asarray(scores.any(axis=1))
+    if is_suspect.any():
         shares = attribute(amounts, is_suspect, related)
         limits = np.interp(shares, [0, DOUBTFUL_EVIDENCE, CLEAR_EVIDENCE], [0, DOUBTFUL_SCORE, CLEAR_SCORE])
         scores[is_suspect] = np.minimum(scores[is_suspect], limits)

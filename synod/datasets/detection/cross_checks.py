@@ -70,7 +70,7 @@ class CrossChecks:
 
 def _check_texts(table: Table) -> Iterator[_Suspects]:
     for place, column in enumerate(table.columns):
-        yield _Suspects(place, CLEAR_SCORE * find_malformed(column))
+        yield _Suspects(place, np.where(find_malformed(column), CLEAR_SCORE, 0.0))
 
 
 def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:

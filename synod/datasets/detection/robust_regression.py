@@ -55,14 +55,15 @@ def fit_robustly(matrix: Floats, target: int, *, relative_to: Floats | None = No
     weights = is_known[:, target] / sizes**2
     rows = is_known[is_known[:, target]]
     gains_min = max(GAIN_MIN, GAIN_ROWS_MIN / len(rows)) + GAIN_PER_GAP * (1 - rows.mean(axis=0))
-    for _ in range(ITERATIONS):
-        model = _select_forward(centred, target, weights, gains_min)
+    model = _select_forward(centred, target, weights, gains_min)
+    for _ in range(ITERATIONS - 1):
         is_complete = is_known[:, [target, *model.predictors]].all(axis=1)
         residuals = np.abs(centred[:, target] - model.predict(centred)) / sizes
         width = CAUCHY_WIDTH * np.median(residuals[is_complete]) if is_complete.any() else 0
         if not width:
             break
         weights = is_complete / (1 + (residuals / width) ** 2) / sizes**2
+        model = _select_forward(centred, target, weights, gains_min)
     intercept = model.intercept + medians[target] - medians[model.predictors] @ model.slopes
     return LinearModel(model.predictors, model.slopes, float(intercept))
 

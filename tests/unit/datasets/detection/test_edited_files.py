@@ -166,6 +166,30 @@ def test_a_corrected_row_may_share_its_address_with_another(kept, listed, is_acc
             read_labels(FILE, table)
 
 
+@pytest.mark.parametrize(
+    ("lines", "is_accepted"),
+    [
+        (["1,Oak,Elm St,Acme,48,x2,y2"], True),
+        (["1,Oak,Elm St,Acme,48,x2,y2", "2,Oak,Elm St,Acme,42,x2,y2"], True),
+        (["1,Oak,Elm St,Acme,42,x2,y2"], False),
+        (["1,Oak,Elm St,Acme,48,x2,y2", "2,Oak,Elm St,Acme,42,a,b"], False),
+    ],
+    ids=["alone", "beside its twin", "a copy of its twin", "exchanged"],
+)
+def test_corrected_coordinates_may_be_those_of_a_twin_row(lines, is_accepted):
+    names = ["estate", "street", "owner", "units", "x", "y"]
+    rows = ["Oak,Elm St,Acme,48,a,b", "Oak,Elm St,Acme,42,x2,y2", "Ash,Main St,Best,7,x3,y3"]
+    table = Table.from_cells(names, list(zip(*(row.split(",") for row in rows), strict=True)))
+    FILE.write_text("\n".join([",".join(["row", *names]), *lines]))
+    if is_accepted:
+        said = []
+        assert read_labels(FILE, table, warn=said.append).wrong.sum() == 2
+        assert "row 1 resembles row 2" in said[0]
+    else:
+        with pytest.raises(TableError, match="row"):
+            read_labels(FILE, table)
+
+
 @pytest.mark.parametrize("replacement", [("jte,0.6000", "jte,0.0000"), ("4,year,2060,0.6000,\r\n", "")])
 def test_a_finding_that_was_rejected_without_a_trace_in_its_file_is_saved(capsys, replacement):
     write("findings")

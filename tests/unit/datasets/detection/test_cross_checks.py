@@ -1,0 +1,186 @@
+"""Amounts and categories that contradict their row, and malformed values."""
+
+import pickle
+from functools import cache
+from random import Random
+
+import numpy as np
+import pytest
+from click.testing import CliRunner
+
+from bench.detection.__main__ import main
+from bench.detection.planted import AMOUNT_KINDS, measure_planted, plant_errors
+from synod.datasets.detection import Detector, Labels, Table, cross_checks, text_categories
+from synod.datasets.detection.cross_checks import CrossChecks
+from synod.datasets.detection.evaluation import accuracy, ground_truth
+from synod.datasets.detection.predictions import Predictions
+
+TOPICS = {
+    "billing": "invoice charged refund payment overdue receipt",
+    "delivery": "parcel courier delayed tracking doorstep shipment",
+    "account": "password login locked username verify profile",
+}
+
+
+def invoices(rows=600, seed=0):
+    """The total is a sum, the fee a product with some noise, and the weight is unrelated."""
+    rng = np.random.default_rng(seed)
+    goods, labour = rng.lognormal(6, 1, (2, rows)).round(2)
+    fee = (goods * 0.05 * rng.lognormal(0, 0.02, rows)).round(2)
+    weight = rng.lognormal(3, 0.6, rows).round(2)
+    return {"goods": goods, "labour": labour, "total": (goods + labour).round(2), "fee": fee, "weight": weight}
+
+
+@cache
+def tickets(rows=600):
+    rng, common = Random(0), ["please", "my", "the", "help", "again", "today", "with", "still"]
+    topics = rng.choices(list(TOPICS), k=rows)
+    texts = [" ".join(rng.sample(rng.sample(TOPICS[each].split(), 3) + rng.sample(common, 4), 7)) for each in topics]
+    return Table.of({"topic": topics, "text": texts, "shift": rng.choices(["early", "late"], k=rows)})
+
+
+def check(table, labels=()):
+    """Return the cells that the checks flag by themselves, as (columns, rows)."""
+    table = Table.of(table)
+    predictions = Predictions(table, np.zeros((len(table.columns), table.rows)))
+    CrossChecks(table, predictions.prior > 0).apply(Labels.from_cells(labels), predictions)
+    assert np.isfinite(predictions.probabilities).all()
+    return predictions.probabilities >= 0.5
+
+
+def planted(clean, name, kind):
+    dirty = plant_errors(clean, clean.names.index(name), kind, seed=0)
+    return dirty, ground_truth(dirty, clean)[1].T
+
+
+@pytest.mark.parametrize("kind", AMOUNT_KINDS)
+@pytest.mark.parametrize("name", ["total", "fee"])
+def test_a_wrong_amount_is_found_and_not_the_numbers_that_predict_it(name, kind):
+    clean = Table.of(invoices())
+    dirty, wrong = planted(clean, name, kind)
+    found, place = check(dirty), clean.names.index(name)
+    assert found[place, wrong[place]].mean() >= 0.9
+    assert accuracy(found, wrong)[1] >= 0.6
+
+
+def test_an_amount_in_thousands_is_found_without_any_related_number():
+    amounts = np.random.default_rng(0).lognormal(3, 0.8, 1000).round(2)
+    amounts[:20] /= 1000
+    found = check({"amount": amounts})[0]
+    assert found[:20].all()
+    assert found[20:].sum() <= 5
+
+
+def test_a_whole_batch_in_cents_is_found():
+    table = invoices()
+    table["total"][:120] = (table["total"][:120] * 100).round()
+    found = check(table)
+    assert found[2, :120].all()
+    assert not found[:, 120:].any()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_long_tails_row_numbers_and_codes_are_no_errors(seed):
+    rng, table = np.random.default_rng(seed), invoices(seed=seed)
+    table |= {"row": np.arange(600), "district": rng.integers(1, 78, 600), "wealth": rng.pareto(1.5, 600) + 1}
+    table |= {"tip": np.where(rng.random(600) < 0.7, 0, rng.random(600))}
+    assert check(table).mean() < 0.001
+
+
+def test_a_subgroup_with_another_relation_is_no_error():
+    table = invoices()
+    table["fee"][:40] = (table["fee"][:40] * np.linspace(2.5, 5, 40)).round(2)
+    assert check(table).sum() <= 2
+
+
+def test_one_row_that_is_labelled_right_clears_those_with_the_same_surcharge():
+    table = invoices()
+    table["total"] = (table["total"] + np.where(np.arange(600) < 8, 5000, 0)).round(2)
+    table["total"][10:16] = np.roll(table["total"][10:16], 1)
+    assert check(table)[:, :8].any(axis=0).all()
+    found = check(table, [(0, place, False, None) for place in range(5)])
+    assert not found[2, :8].any()
+    assert found[2, 10:16].all()
+
+
+def test_wide_tables_are_checked_in_groups(monkeypatch):
+    monkeypatch.setattr(cross_checks, "GROUP_COLUMNS", 5)
+    table = invoices(seed=1) | {f"{name}2": cells for name, cells in invoices(seed=2).items()}
+    table["total2"][5] /= 1000
+    assert check(table)[7, 5]
+
+
+@pytest.mark.parametrize("kind", ["tenfold", "other row"])
+def test_labels_that_show_only_other_errors_hide_no_amount(kind):
+    measured = measure_planted(Table.of(invoices()), 2, kind, draws=1)
+    assert measured.recall >= max(measured.recall_without_labels, 0.9)
+    assert measured.precision >= 0.5
+
+
+def test_labels_keep_an_anomalous_amount_that_a_loose_regression_doubts_too():
+    deviations = np.random.default_rng(0).standard_t(3, 600)
+    table, is_unusual = Table.of({"weight": (100 * np.exp(deviations / 10)).round(3)}), np.abs(deviations) > 5
+    predictions = Predictions(table, np.zeros((1, 600)))
+    CrossChecks(table, np.ones((1, 600), dtype=bool)).apply(Labels.from_cells([(0, 0, False, None)]), predictions)
+    assert (predictions.probabilities[0, is_unusual] >= 0.5).all()
+    assert check(table).sum() < is_unusual.sum() <= (predictions.probabilities >= 0.5).sum() < 60
+
+
+def test_a_category_that_contradicts_its_text_is_found_with_a_suggestion():
+    dirty, wrong = planted(tickets(), "topic", "other category")
+    labels = {row: {"topic": dirty.value(row, 0)} for row in np.flatnonzero(~wrong[0])[:30].tolist()}
+    detector = Detector(dirty)
+    for found in (detector.detect(), detector.detect(labels), pickle.loads(pickle.dumps(detector)).detect(labels)):
+        assert found.wrong[wrong[0], 0].all()
+        assert found.wrong[:, 0].sum() <= 1.5 * wrong[0].sum()
+        assert all(found.suggestion(row, 0) == tickets().value(row, 0) for row in np.flatnonzero(wrong[0]))
+    assert "_cross_checks" not in detector.__getstate__()
+
+
+def test_a_category_that_the_text_does_not_predict_is_left_alone():
+    assert not check(tickets()).any()
+    assert not check(planted(tickets(), "shift", "other category")[0]).any()
+
+
+def test_suspects_that_are_labelled_right_switch_their_check_off():
+    dirty, wrong = planted(tickets(), "topic", "other category")
+    right = [(row, 0, False, None) for row in np.flatnonzero(wrong[0]).tolist()]
+    assert check(dirty, right[:1])[0, wrong[0]].all()
+    assert not check(dirty, right[:6])[0].any()
+
+
+def test_a_long_table_is_classified_in_blocks(monkeypatch):
+    monkeypatch.setattr(text_categories, "BLOCK_ROWS", 300)
+    dirty, wrong = planted(tickets(), "topic", "other category")
+    assert check(dirty)[0, wrong[0]].all()
+
+
+def test_broken_dates_are_found_but_not_a_second_convention():
+    dates = [f"2024/{1 + row % 12:02}/{1 + row % 28:02} 04:00:00+00" for row in range(300)]
+    dates[:3] = "2024/02/30 04:00:00+00", "204/01/05 04:00:00+00", "2024/01/05 04:0j0:00+00"
+    dates[3:40] = ["pending"] * 20 + [""] * 16 + ["2024/01/05"]
+    assert np.flatnonzero(check({"day": dates})[0]).tolist() == [0, 1, 2]
+
+
+def test_garbled_text_is_found_but_not_accents_or_other_scripts():
+    names = ["Barrag\ufffdn", "Pr\u0329vention", "Zu\u0308rich", "Zürich", "हिन्दी", *(f"name {n}" for n in range(50))]
+    assert np.flatnonzero(check({"name": names})[0]).tolist() == [0, 1]
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_degenerate_numbers_raise_no_error_and_no_warning(seed):
+    rng = np.random.default_rng(seed)
+    rows = int(rng.choice([1, 50, 60, 200]))
+    base = rng.lognormal(0, rng.choice([1, 30]), rows)
+    columns = [base, base.copy(), 1 - 3 * base, np.arange(rows) + 1e15, (rng.random(rows) < 0.02) * 1.0]
+    for place, cells in enumerate(columns):
+        cells[rng.random(rows) < rng.choice([0, 0.03])] = rng.choice([1e29, 1e-29, 1e300, np.inf, 0])
+        cells[(np.arange(rows) % 2 == place % 2) & (rng.random() < 0.3)] = np.nan
+    assert check({str(place): cells for place, cells in enumerate(columns)}).shape == (5, rows)
+
+
+def test_the_benchmark_plants_errors_in_a_column(tmp_path):
+    table, path = tickets(), tmp_path / "tickets.csv"
+    path.write_text("topic,text\n" + "".join(f"{table.value(row, 0)},{table.value(row, 1)}\n" for row in range(300)))
+    assert "recall 1.000" in CliRunner().invoke(main, [str(path), "--plant", "topic", "--draws", "1"]).output
+    assert "no column 'x'" in CliRunner().invoke(main, [str(path), "--plant", "x"]).output
