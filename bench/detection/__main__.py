@@ -15,6 +15,7 @@ from bench.detection.curves import FALL_MAX, THRESHOLDS, label_counts, largest_f
 from bench.detection.planted import AMOUNT_KINDS, CATEGORY_KINDS, measure_planted
 from bench.detection.tables import GENERATORS, Pair
 from synod.datasets.detection import Table, TableError, read_table
+from synod.datasets.detection.amounts import DISTINCT_MIN
 from synod.datasets.detection.detector import THRESHOLD
 from synod.datasets.detection.error_injection import KINDS, inject_errors
 from synod.datasets.detection.model import Settings
@@ -67,7 +68,8 @@ def _print_planted(name: str, clean: Table, column: str, draws: int) -> None:
     if column not in clean.names:
         raise click.UsageError(f"{name} has no column {column!r}")
     place = clean.names.index(column)
-    for kind in AMOUNT_KINDS if clean.columns[place].is_numeric else CATEGORY_KINDS:
+    holds_amounts = clean.columns[place].is_numeric and len(clean.columns[place].values) >= DISTINCT_MIN
+    for kind in AMOUNT_KINDS if holds_amounts else CATEGORY_KINDS:
         figures = (f"{key} {value:.3f}" for key, value in measure_planted(clean, place, kind, draws)._asdict().items())
         click.echo(f"{name:<12} {kind:<14} {'  '.join(figures)}")
 
