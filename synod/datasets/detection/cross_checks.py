@@ -83,7 +83,7 @@ def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
         for at in amounts.fits:
             place, offsets = int(group[at]), amounts.offsets(at)
             yield _Suspects(place, scores[:, at].copy(), offsets)
-            # Labels of other errors teach the classifier to drop its anomalies, most of which are indeed correct.
+            # Labels of other errors make the classifier drop its anomalies, most of which are indeed correct.
             # Those that the regression doubts too are kept, until labels of their own speak against them.
             is_doubted = is_unusual[:, at] & is_anomalous[place] & (scores[:, at] < CLEAR_SCORE)
             if is_doubted.sum() >= DOUBTED_CELLS_MIN:

@@ -22,6 +22,8 @@ DOUBTFUL_SCORE: Final = 0.55
 """The scores of the cells with a clear discrepancy, and of those that follow in the ranking."""
 CLEAR_SHARE_MAX: Final = 0.1
 """If more of a column's cells are clear, its prediction does not hold for all rows."""
+CLEAR_CELLS_MIN: Final = 4
+"""Fewer clear cells say too little about the number of errors to suspect any others."""
 RECALL_WEIGHT: Final = 9.0
 """The ranking is cut at the best expected F3 score, because a missed error costs more than a review."""
 
@@ -69,7 +71,8 @@ def score_discrepancies(discrepancies: Floats, of_errors: Floats, *, tail: Tail,
     ranked = -np.sort(-discrepancies[discrepancies > ordinary])
     recalls = 1 - np.searchsorted(of_errors, ranked) / len(of_errors)
     f_scores = recalls / (RECALL_WEIGHT * errors + np.arange(1, len(ranked) + 1))
-    scores[discrepancies >= ranked[f_scores.argmax()]] = DOUBTFUL_SCORE
+    if (ranked >= clear).sum() >= CLEAR_CELLS_MIN:
+        scores[discrepancies >= ranked[f_scores.argmax()]] = DOUBTFUL_SCORE
     scores[discrepancies >= clear] = CLEAR_SCORE
     return scores
 
@@ -79,9 +82,9 @@ def _count_errors(discrepancies: Floats, of_errors: Floats, clear: float, tail: 
     edges = [tail.near * clear, tail.far * clear, clear, np.inf]
     counts, shares = np.histogram(discrepancies, edges)[0], np.histogram(of_errors, edges)[0] / len(of_errors)
     errors = counts[-1] / shares[-1] * shares
-    near, far, _ = np.maximum(counts - errors - np.sqrt(errors), 0)  # the cells that errors and chance do not explain
+    near, far, _ = np.maximum(counts - errors - 2 * np.sqrt(errors), 0)  # what errors and chance do not explain
     decay = min(far / (near + 1), 0.5)
-    correct = min(far, near) * decay / (1 - decay)  # a tail thins out, so any excess in the far band is errors
+    correct = far * decay / (1 - decay)
     return float((counts[-1] - correct) / shares[-1]) if correct < tail.explained_max * counts[-1] else 0.0
 
 

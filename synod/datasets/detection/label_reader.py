@@ -413,7 +413,7 @@ class LabelReader:
     def _is_twin(self, line: Cells, edits: set[int], rival: int, lines: Mapping[int, Cells]) -> bool:
         """Return True if a line is its own row, and its few edits only restore what that shares with a similar row.
 
-        Two buildings of one estate share their coordinates, so correcting those makes one resemble the other. The line
+        Two buildings at one address share their coordinates, so correcting those makes one resemble the other. The line
         still has a cell that tells them apart. If the other row has given up a shared value in its own line, some of
         the file's columns were sorted without the others.
         """

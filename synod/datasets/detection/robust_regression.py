@@ -1,7 +1,7 @@
 """Sparse linear regression that a few wrong cells do not distort.
 
 It is an M-estimator with the Cauchy loss, fitted by iteratively reweighted least squares. Each iteration selects its
-predictors anew, by forward selection. With few predictors, few rows have a wrong or missing one.
+predictors again, by forward selection. With few predictors, few rows have a wrong or missing one.
 """
 
 from __future__ import annotations

@@ -177,7 +177,7 @@ def test_a_corrected_row_may_share_its_address_with_another(kept, listed, is_acc
     ids=["alone", "beside its twin", "a copy of its twin", "exchanged"],
 )
 def test_corrected_coordinates_may_be_those_of_a_twin_row(lines, is_accepted):
-    names = ["estate", "street", "owner", "units", "x", "y"]
+    names = ["building", "street", "owner", "units", "x", "y"]
     rows = ["Oak,Elm St,Acme,48,a,b", "Oak,Elm St,Acme,42,x2,y2", "Ash,Main St,Best,7,x3,y3"]
     table = Table.from_cells(names, list(zip(*(row.split(",") for row in rows), strict=True)))
     FILE.write_text("\n".join([",".join(["row", *names]), *lines]))
