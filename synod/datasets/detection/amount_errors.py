@@ -72,7 +72,9 @@ def _score_column(amounts: Amounts, k: int) -> Floats:
         if not is_clear.any() or _is_subgroup(fit, is_clear):
             continue
         if is_clear.mean() <= (CLEAR_SHARE_MAX if fit.is_close else LOOSE_SHARE_MAX):
-            return scores
+            # Powers of ten are no sign that smaller residuals are amounts from other rows.
+            are_powers = discrepancies is sizes and fit.is_power_of_ten[is_clear].mean() > 0.5
+            return scores * is_clear if are_powers else scores
         if fit.is_close and fit.is_power_of_ten[is_clear].mean() >= POWERS_SHARE_MIN:
             return np.asarray(scores * fit.is_power_of_ten)
     return np.zeros(len(logs))
