@@ -126,8 +126,9 @@ def _unchecked(limits: Limits, found: Diff) -> Iterator[str]:
     advice = "so it may exceed its limit. To exempt the column, give it the limit 1"
     unmeasured = [*found.columns_removed, *(name for name in found.columns_added if name in limits.drift)]
     for each in found.drift:
-        has_lost_its_values = each.missing[0] < each.missing[1] == 1 or not found.counts[1]
-        if each.distance is None and (has_lost_its_values or each.name in limits.drift):
+        has_lost_its_values = each.missing[0] < each.missing[1] == 1 or not all(found.counts)
+        is_retyped = each.name in found.columns_retyped and max(each.missing) < 1  # such as from numbers to lists
+        if each.distance is None and (has_lost_its_values or is_retyped or each.name in limits.drift):
             unmeasured.append(each.name)
     for name in unmeasured:
         if _drift_limit(limits, name) < 1:

@@ -1,14 +1,16 @@
 """Measures how the distribution of each column has moved between two versions.
 
 Missing values are counted in all rows, and the distances are those of a random sample of the others. A column has up
-to two *views*, and the one that has moved further counts. Numbers are seen with and without their zeros, or rare
-amounts could grow tenfold unnoticed. Text is seen by its values and by their lengths, or free text could not drift.
+to three *views*, and the one that has moved furthest counts. Numbers are seen with and without their zeros, or rare
+amounts could grow tenfold unnoticed, and text such as ``5 kg`` also by its unit. Other text is seen by its values and
+by their lengths, or free text could not drift.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -24,18 +26,19 @@ from synod.datasets.exploration.sample_table import SampleTable
 from synod.datasets.exploration.workspace import Workspace, is_number, plain_column, plain_type
 from synod.datasets.missing_values import MISSING
 from synod.datasets.reports import TEXT_CHARACTERS_MAX, shorten
-from synod.datasets.text_dates import split_date
+from synod.datasets.text_dates import Reading, infer_day_first, split_date
 
 SAMPLE_ROWS: Final = 50_000
 FALSE_ALARM_RATE: Final = 0.01
 """The probability that any column of two samples of one distribution exceeds its noise."""
-VIEWS_MAX: Final = 2
+VIEWS_MAX: Final = 3
 SHARES_SHOWN: Final = 5
 NUMERIC_SHARE_MIN: Final = 0.9
 """Text is compared as numbers if this share of it spells them: one typo must not change the measure."""
 
 _AMOUNT: Final = r"^[$€£¥]? ?(?P<number>[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?) ?(?:[%$€£¥]| [A-Za-z. ]{1,12})?$"
 _THOUSANDS: Final = r"^\D*\d{1,3}(,\d{3})+(\.\d*)?\D*$"
+_SECONDS_END: Final = len("YYYY-MM-DD HH:MM:SS")
 
 
 class _Cells(NamedTuple):
@@ -46,6 +49,52 @@ class _Cells(NamedTuple):
     lengths: NDArray[Any]
     """Of the uncut text."""
     missing_share: float
+    placeholder_share: float
+    """The share of text such as ``NA``, which is missing only among amounts and dates."""
+
+
+class _Reservoir:
+    """A random sample of about `SAMPLE_ROWS` of a column's values. A sparse column keeps all of its few values."""
+
+    def __init__(self, kind: Any, *, is_text_in_both: bool) -> None:
+        self._kind, self._is_text_in_both = kind, is_text_in_both
+        self._rows = self._missing = self._placeholders = 0
+        self._kept = [pa.table({"value": pa.chunked_array([], kind), "length": np.zeros(0), "draw": np.zeros(0)})]
+
+    def add(self, cells: Any, draws: NDArray[np.float64]) -> None:
+        """Count a batch, whose rows have each drawn a number between 0 and 1."""
+        if self._kind == pa.string():
+            cells = pc.utf8_trim_whitespace(cells)
+            # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
+            missing = [""] if self._is_text_in_both else ["", *MISSING]
+            cells = pc.if_else(pc.is_in(cells, pa.array(missing)), None, cells)
+            self._placeholders += pc.sum(pc.is_in(cells, pa.array(MISSING)), min_count=0).as_py()
+        self._rows, self._missing = self._rows + len(cells), self._missing + cells.null_count
+        if _is_opaque(self._kind) or cells.null_count == len(cells):
+            return
+        is_chosen = np.asarray(cells.is_valid()) & (draws < self._share)
+        cells, lengths = cells.filter(is_chosen), np.zeros(is_chosen.sum())
+        if self._kind == pa.string():
+            lengths = np.asarray(pc.utf8_length(cells), float)
+            cells = pc.utf8_slice_codeunits(cells, 0, TEXT_CHARACTERS_MAX)
+        self._kept.append(pa.table({"value": cells, "length": lengths, "draw": draws[is_chosen]}))
+        if sum(map(len, self._kept)) > 2 * SAMPLE_ROWS:
+            self._kept = [self._chosen()]
+
+    @property
+    def _share(self) -> float:
+        """The probability with which a value is kept. It only falls, so a dropped value is never needed again."""
+        return SAMPLE_ROWS / max(self._rows - self._missing, 1)
+
+    def _chosen(self) -> Any:
+        kept = pa.concat_tables(self._kept)
+        return kept.filter(np.asarray(kept["draw"]) < self._share) if self._share < 1 and len(kept) else kept
+
+    def finish(self) -> _Cells:
+        """Return the sample."""
+        chosen, rows = self._chosen(), max(self._rows, 1)
+        lengths = np.asarray(chosen["length"]) if self._kind == pa.string() else np.zeros(0)
+        return _Cells(chosen["value"].combine_chunks(), lengths, self._missing / rows, self._placeholders / rows)
 
 
 class _View(NamedTuple):
@@ -68,36 +117,20 @@ def measure_drift(
 
 
 def _sample(space: Workspace, samples: SampleTable, names: list[str], other: Any) -> list[_Cells]:
-    """Keep each row with the same probability. The seed is fixed, so equal tables give equal samples."""
-    share, random, rows = SAMPLE_ROWS / max(samples.count, 1), np.random.default_rng(0), 0
-    kinds = {name: plain_type(samples.schema.field(name).type) for name in names}
-    kept: dict[str, list[Any]] = {name: [] for name in names}
-    lengths: dict[str, list[Any]] = {name: [np.zeros(0)] for name in names}
-    missing = dict.fromkeys(names, 0)
-    for batch in space.batches(samples, names):
-        chosen, rows = pa.array(random.random(len(batch)) < share), rows + len(batch)
-        for name in names:
-            cells = plain_column(batch.column(name))
-            if kinds[name] == pa.string():
-                cells = pc.utf8_trim_whitespace(cells)
-                # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
-                placeholders = () if plain_type(other.field(name).type) == pa.string() else MISSING
-                cells = pc.if_else(pc.is_in(cells, pa.array(["", *placeholders])), None, cells)
-            missing[name] += cells.null_count
-            if not _is_opaque(kinds[name]):
-                cells = cells.filter(chosen).drop_null()
-                if kinds[name] == pa.string():
-                    lengths[name].append(np.asarray(pc.utf8_length(cells)))
-                    cells = pc.utf8_slice_codeunits(cells, 0, TEXT_CHARACTERS_MAX)
-                kept[name].append(cells)
-    return [
-        _Cells(
-            pa.chunked_array(kept[name], kinds[name]).combine_chunks(),
-            np.concatenate(lengths[name]),
-            missing[name] / max(rows, 1),
+    """The seed is fixed, so equal tables give equal samples."""
+    random = np.random.default_rng(0)
+    reservoirs = {
+        name: _Reservoir(
+            plain_type(samples.schema.field(name).type),
+            is_text_in_both=plain_type(other.field(name).type) == pa.string(),
         )
         for name in names
-    ]
+    }
+    for batch in space.batches(samples, names):
+        draws = random.random(len(batch))
+        for name, reservoir in reservoirs.items():
+            reservoir.add(plain_column(batch.column(name)), draws)
+    return [each.finish() for each in reservoirs.values()]
 
 
 def _is_opaque(kind: Any) -> bool:
@@ -109,7 +142,7 @@ def _is_instant(kind: Any) -> bool:
 
 
 def _holds_times(values: Any) -> bool:
-    first = values[:100].to_pylist() if values.type == pa.string() else []
+    first = _without_placeholders(values)[:100].to_pylist() if values.type == pa.string() else []
     return _is_instant(values.type) or 2 * sum(split_date(each) is not None for each in first) > len(first)
 
 
@@ -117,7 +150,11 @@ def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: b
     missing = before.missing_share, after.missing_share
     if not len(before.values) or not len(after.values):
         return ColumnDrift(name=name, distance=None, missing=missing, grows=grows)
-    views = list(_views(before, after, level))
+    views = list(_quantity_views(before.values, after.values, level))
+    if views:
+        missing = missing[0] + before.placeholder_share, missing[1] + after.placeholder_share
+    else:
+        views = list(_text_views(before, after, level))
     significant = [each for each in views if each.distance.value > each.distance.noise]
     view = max(significant, key=lambda each: each.distance.value, default=views[0])
     summary, shares = view.describe() if significant else ("", ())
@@ -128,19 +165,48 @@ def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: b
     )
 
 
-def _views(before: _Cells, after: _Cells, level: float) -> Iterator[_View]:
-    old, new = before.values, after.values
-    if (times := _as_times(old, new)) is not None:
+def _quantity_views(old: Any, new: Any, level: float) -> Iterator[_View]:
+    """Yield nothing unless both versions hold times or numbers, which may be written as text."""
+    if (times := _as_times(old, new) or _read_dates(old, new)) is not None:
         yield _ordered_view(times[0], times[1], level, "median")
-    elif (old_numbers := _as_numbers(old)) is not None and (new_numbers := _as_numbers(new)) is not None:
+    elif (old_numbers := _as_numbers(old, new)) is not None and (new_numbers := _as_numbers(new, old)) is not None:
         yield _ordered_view(old_numbers, new_numbers, level, "median")
         old_others, new_others = old_numbers[old_numbers != 0], new_numbers[new_numbers != 0]
         if len(old_others) and len(new_others) and len(old_others) + len(new_others) < len(old) + len(new):
             yield _ordered_view(old_others, new_others, level, "median without zeros")
-    else:
-        yield _category_view(_as_text(old, new), _as_text(new, old), level)
-        if len(before.lengths) and len(after.lengths):
-            yield _ordered_view(before.lengths, after.lengths, level, "median length")
+        if old.type == new.type == pa.string():
+            yield _category_view(_units(old), _units(new), level)
+
+
+def _text_views(before: _Cells, after: _Cells, level: float) -> Iterator[_View]:
+    yield _category_view(_as_text(before.values, after.values), _as_text(after.values, before.values), level)
+    if len(before.lengths) and len(after.lengths):
+        yield _ordered_view(before.lengths, after.lengths, level, "median length")
+
+
+def _without_placeholders(text: Any) -> Any:
+    return text.filter(pc.invert(pc.is_in(text, pa.array(MISSING))))
+
+
+def _units(amounts: Any) -> Any:
+    """Return ``# kg`` for ``5.2 kg``."""
+    return pc.replace_substring_regex(_without_placeholders(amounts), r"[-+]?[.,]?\d[\d.,]*([eE][-+]?\d+)?", "#")
+
+
+def _read_dates(*columns: Any) -> list[NDArray[Any]] | None:
+    """Read text such as ``9/28/24`` in both versions as local times. As categories, all of them would be rare."""
+    if not all(each.type == pa.string() and _holds_times(each) for each in columns):
+        return None
+    encoded = [_without_placeholders(each).dictionary_encode() for each in columns]
+    dates = [list(map(split_date, each.dictionary.to_pylist())) for each in encoded]
+    reading, found = Reading(day_first=bool(infer_day_first(chain(*dates)))), []
+    for column, written in zip(encoded, dates, strict=True):
+        spelt = pa.array([each and f"{each.to_iso(reading)} 00:00:00"[:_SECONDS_END] for each in written], pa.string())
+        times = pc.strptime(spelt, "%Y-%m-%d %H:%M:%S", "s", error_is_null=True).take(column.indices).drop_null()
+        if not len(times) or len(times) < NUMERIC_SHARE_MIN * len(column):
+            return None
+        found.append(np.asarray(times))
+    return found
 
 
 def _as_times(*columns: Any) -> list[NDArray[Any]] | None:
@@ -164,15 +230,15 @@ def _cast_times(values: Any) -> Any:
     return values.cast(pa.timestamp("us"), safe=False)
 
 
-def _as_numbers(values: Any) -> NDArray[np.float64] | None:
+def _as_numbers(values: Any, other: Any) -> NDArray[np.float64] | None:
     """Return numbers as doubles, and text such as ``$1,200`` or ``12 oz`` as its numbers. Return None for the rest."""
     if is_narrow_float(values.type) or pa.types.is_decimal(values.type):
         return np.asarray(shown_numbers(values))
-    if is_number(values.type):
+    if is_number(values.type) or (pa.types.is_boolean(values.type) and is_number(other.type)):
         return np.asarray(values.cast(pa.float64(), safe=False))
     if values.type != pa.string():
         return None
-    values = values.filter(pc.invert(pc.is_in(values, pa.array(MISSING))))
+    values = _without_placeholders(values)
     has_thousands = pc.match_substring_regex(values, _THOUSANDS)
     values = pc.if_else(has_thousands, pc.replace_substring(values, ",", ""), pc.replace_substring(values, ",", "."))
     numbers = pc.struct_field(pc.extract_regex(values, _AMOUNT), "number").drop_null()

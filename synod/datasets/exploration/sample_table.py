@@ -35,11 +35,6 @@ class SampleTable:
         self._sections = data._sections()
 
     @functools.cached_property
-    def count(self) -> int:
-        """The number of samples."""
-        return sum(map(len, self._sections))
-
-    @functools.cached_property
     def _files(self) -> Any:
         return pa.concat_tables(map(_describe_files, self._sections))
 

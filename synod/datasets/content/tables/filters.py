@@ -69,15 +69,18 @@ def _alternatives(filters: Any) -> list[list[Any]]:
             # pandas and pyarrow take [(a, b), (c, d)] for alternatives. Released programs may rely on this meaning.
             warn_about("the filter", "all of its tuples of terms must hold. To select rows that match any, use lists")
         return [[term for each in parts for term in _terms(each)]]
+    if any(map(_is_term, parts)):
+        raise ValueError("terms and lists of terms are mixed. Put each term into a list of terms that must all hold")
     return [_terms(each) for each in parts]
 
 
 def _terms(group: Any) -> list[Any]:
+    """Refuse a deeper nesting, which could mean that all of its terms must hold, or any."""
     if _is_term(group):
         return [group]
-    if isinstance(group, str) or not len(group):
+    if isinstance(group, str) or not len(group) or not all(map(_is_term, group)):
         raise ValueError(f"{group!r} is neither a term nor a list of terms")
-    return [term for each in group for term in _terms(each)]
+    return list(group)
 
 
 def _condition(alternatives: list[list[Any]], schema: Any, categories: Categories) -> Condition:

@@ -8,6 +8,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
+from synod.cli.datasets.diff_limits import Limits, enforce_limits
 from synod.datasets.exploration import diff, drift, record
 from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
 from tests.support.docs import DOCS
@@ -52,6 +53,8 @@ KINDS = {
     "truth": lambda n: n > 90,
     "dates": lambda n: [dt.date(2020, 1, 1) + dt.timedelta(int(each)) for each in n],
     "times": lambda n: pd.to_datetime(n, unit="h", utc=True).tz_convert("CET"),
+    "dates as text": lambda n: [f"{1 + row % 12}/{1 + row // 15}/{2000 + each}" for row, each in enumerate(n)],
+    "units": lambda n: [f"{row} {'kg' if each < 100 else 'lb'}" for row, each in enumerate(n)],
     "times of day": lambda n: pa.array(n.astype("int32") * 1000, "time32[ms]"),
 }
 
@@ -61,7 +64,7 @@ def test_a_tenfold_column_drifts_and_a_shuffled_one_does_not(directory, kind):
     make = KINDS[kind]
     moved, same = (compare(directory, make(SPREAD), make(each)) for each in (10 * SPREAD, SPREAD[::-1]))
     assert (moved.has_drifted, bool(moved.summary and moved.shares), same.has_drifted) == (True, True, False)
-    assert moved.grows == (kind in {"dates", "times"})
+    assert moved.grows == (kind in {"dates", "times", "dates as text"})
 
 
 @pytest.mark.parametrize(
@@ -69,6 +72,7 @@ def test_a_tenfold_column_drifts_and_a_shuffled_one_does_not(directory, kind):
     [
         (SPREAD, [*map(str, SPREAD[1:]), "typo"]),
         (np.full(ROWS, 0.3, "float32"), np.full(ROWS, 0.3)),
+        (SPREAD > 50, (SPREAD > 50).astype(int)),
         (SPREAD > 50, [*map(str, SPREAD[1:] > 50), "maybe"]),
         ([dt.date(2020, 1, 1 + n % 28) for n in SPREAD], [*(f"2020-01-{1 + n % 28:02}" for n in SPREAD), "soon"]),
     ],
@@ -81,6 +85,27 @@ def test_a_large_table_is_sampled_and_its_missing_values_are_counted(directory, 
     monkeypatch.setattr(drift, "SAMPLE_ROWS", 100)
     found = compare(directory, SPREAD, ["NA"] * 100 + [*map(str, SPREAD[100:] + 50)])
     assert (found.missing, found.has_drifted, found.noise > 0.2) == ((0, 0.25), True, True)
+
+
+def test_the_few_values_of_a_sparse_column_are_all_compared(directory, monkeypatch):
+    monkeypatch.setattr(drift, "SAMPLE_ROWS", 100)
+    before, after = ([*(scale * SPREAD[:50]).tolist(), *[None] * 20_000] for scale in (1, 10))
+    assert compare(directory, before, after).has_drifted
+
+
+@pytest.mark.parametrize("spelling", ["${}", "1/2/20{:02}"])
+def test_placeholders_among_amounts_and_dates_are_missing(directory, spelling):
+    cells = [spelling.format(each) for each in SPREAD]
+    found = compare(directory, cells, ["NA"] * 300 + cells[300:])
+    assert (found.missing, found.has_drifted) == ((0, 0.75), False)
+
+
+@pytest.mark.parametrize(("before", "after"), [(SPREAD, [[each] for each in SPREAD]), (SPREAD[:0], SPREAD)])
+def test_a_limit_does_not_pass_values_that_had_nothing_to_be_compared_with(directory, capsys, before, after):
+    found = diff(directory({"t.parquet": {"x": before}}), directory({"t.parquet": {"x": after}}))
+    with pytest.raises(SystemExit, match="1"):
+        enforce_limits(Limits({None: 0.2}, {}, None), found)
+    assert "the drift of x cannot be measured" in capsys.readouterr().err
 
 
 @pytest.mark.heavy

@@ -7,6 +7,9 @@ import pytest
 
 from synod.datasets.content import ContentError, DataWarning, NotATable
 from synod.datasets.content.connectors.columnar import Parquet
+from synod.datasets.content.tables import date_order
+
+LOW, HIGH = ("n", "<", 1), ("n", ">", 1)
 
 
 def numbers(data, filters):
@@ -31,6 +34,12 @@ def test_a_malformed_filter_is_refused(directory, filters):
         numbers(directory({"t.parquet": {"n": [0]}}), filters)
 
 
+@pytest.mark.parametrize("filters", [[LOW, [LOW, HIGH]], [[LOW], HIGH], [[LOW, [LOW, HIGH]]], [[[LOW], [HIGH]]]])
+def test_a_nesting_that_could_mean_all_or_any_is_refused(directory, filters):
+    with pytest.raises(ContentError, match="filters must be"):
+        numbers(directory({"t.parquet": {"n": [0]}}), filters)
+
+
 def test_an_expression_that_fails_on_the_values_does_not_blame_the_file(directory):
     data = directory({"t.parquet": {"n": [1, 2**40]}})
     assert numbers(data, [("n", ">", 1e7)]) == [2**40]
@@ -46,6 +55,8 @@ def test_an_expression_that_fails_on_the_values_does_not_blame_the_file(director
         (["2014-7-1", "2014-10-1"], (">=", "2014-10"), [0, 1]),
         (["2014-7-1", "2014-10-1"], ("==", "2014-07-01"), []),
         (["2014-7-1", "2014-10-1"], ("in", ["2014-07-01"]), []),
+        (["2014-7-1", "2014-10-1"], ("in", pd.Series(["2014-07-01"])), []),
+        (["2014-7-1", "2014-10-1"], ("in", [*(f"2013-01-{n:02}" for n in range(1, 20)), "2014-07-01"]), []),
         (["9/28/24", "10/2/24"], ("<", "10/1/24"), []),
         (["2024-01-01T23:00-05:00", "n/a"], ("<", "2024-01-02T00:00Z"), [0]),
     ],
@@ -70,3 +81,16 @@ def test_the_dates_of_partitions_are_checked_without_opening_a_file(directory, m
     monkeypatch.delattr(Parquet, "batches")
     with pytest.warns(DataWarning, match="'2014-7-1' < '2014-10-01' is false"):
         assert numbers(data, [("day", "<", "2014-10-01")]) == []
+
+
+def test_a_list_of_every_spelling_does_not_warn(directory):
+    data = directory({"t.parquet": {"n": [0, 1], "day": ["2014-7-1", "2014-07-01"]}})
+    assert numbers(data, [("day", "in", ["2014-7-1", "2014-07-01"])]) == [0, 1]
+
+
+def test_a_date_is_parsed_once_however_many_members_it_is_compared_with(directory, monkeypatch):
+    days = [f"1/1/2024 10:{minute:02}" for minute in range(60)]
+    data, parsed, split = directory({"t.parquet": {"n": range(60), "day": days}}), [], date_order.split_date
+    monkeypatch.setattr(date_order, "split_date", lambda text: parsed.append(text) or split(text))
+    assert len(numbers(data, [("day", "in", days[:10])])) == 10
+    assert parsed.count(days[-1]) == 1
