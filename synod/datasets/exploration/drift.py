@@ -8,6 +8,7 @@ by their lengths, or free text could not drift.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
@@ -50,7 +51,7 @@ class _Cells(NamedTuple):
     """Of the uncut text."""
     missing_share: float
     placeholder_share: float
-    """The share of text such as ``NA``, which is missing only among amounts and dates."""
+    """The share of text such as ``NA``, which is missing only among amounts and dates, or if there is nothing else."""
 
 
 class _Reservoir:
@@ -151,10 +152,10 @@ def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: b
     if not len(before.values) or not len(after.values):
         return ColumnDrift(name=name, distance=None, missing=missing, grows=grows)
     views = list(_quantity_views(before.values, after.values, level))
-    if views:
-        missing = missing[0] + before.placeholder_share, missing[1] + after.placeholder_share
-    else:
-        views = list(_text_views(before, after, level))
+    with_placeholders = missing[0] + before.placeholder_share, missing[1] + after.placeholder_share
+    if views or math.isclose(max(with_placeholders), 1):
+        missing = with_placeholders
+    views = views or list(_text_views(before, after, level))
     significant = [each for each in views if each.distance.value > each.distance.noise]
     view = max(significant, key=lambda each: each.distance.value, default=views[0])
     summary, shares = view.describe() if significant else ("", ())

@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from synod.datasets.content.errors import ContentError, warn_about
 from synod.datasets.content.tables import discrete_values
 from synod.datasets.content.tables.discrete_values import RELATIONS, family_of, is_discrete, is_number, to_steps
-from synod.datasets.content.tables.values import is_narrow_float, round_to_type, value_type
+from synod.datasets.content.tables.values import is_narrow_float, is_text, round_to_type, value_type
 
 
 def column_of(name: Any, field: Any) -> Any:
@@ -41,6 +41,8 @@ def compare(name: Any, relation: str, value: Any, field: Any) -> Any:
 def read_members(values: Iterable[Any], field: Any) -> Any:
     """Return the value set for a term with ``in``. Raises `ContentError`."""
     kind = value_type(field.type)
+    if is_text(kind) and isinstance(values, list | tuple | set) and not values:
+        return pa.array([], kind)  # Arrow infers no type for it, and then refuses it beside text
     if not family_of(kind) or isinstance(values, str):
         return values
     is_array = isinstance(values, pa.Array | pa.ChunkedArray) or getattr(values, "dtype", "object") != "object"

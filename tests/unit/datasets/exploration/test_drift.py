@@ -98,6 +98,7 @@ def test_placeholders_among_amounts_and_dates_are_missing(directory, spelling):
     cells = [spelling.format(each) for each in SPREAD]
     found = compare(directory, cells, ["NA"] * 300 + cells[300:])
     assert (found.missing, found.has_drifted) == ((0, 0.75), False)
+    assert compare(directory, cells, ["NA"] * ROWS).missing == (0, 1)
 
 
 @pytest.mark.parametrize(("before", "after"), [(SPREAD, [[each] for each in SPREAD]), (SPREAD[:0], SPREAD)])

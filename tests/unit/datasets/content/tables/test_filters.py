@@ -94,3 +94,9 @@ def test_a_date_is_parsed_once_however_many_members_it_is_compared_with(director
     monkeypatch.setattr(date_order, "split_date", lambda text: parsed.append(text) or split(text))
     assert len(numbers(data, [("day", "in", days[:10])])) == 10
     assert parsed.count(days[-1]) == 1
+
+
+@pytest.mark.parametrize("kind", ["string", "large_string"])
+def test_no_text_is_in_an_empty_list(directory, kind):
+    data = directory({"t.parquet": {"n": [0], "city": pa.array(["Oslo"], kind)}})
+    assert [numbers(data, [("city", relation, [])]) for relation in ("in", "not in")] == [[], [0]]
