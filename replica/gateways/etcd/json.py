@@ -2,6 +2,8 @@
 
 Fields use their protobuf names, or camel case. Bytes are base64, 64-bit integers are strings, and unset fields are
 omitted. Unknown fields are ignored.
+
+After a restore, revisions and lease ids have 16 digits. Some JSON libraries write only 14, so such a number is refused.
 """
 
 from __future__ import annotations
@@ -33,6 +35,14 @@ MESSAGES_MAX: Final = 8192
 
 _SPACE: Final = re.compile(r"\s*")
 
+_SCIENTIFIC: Final = re.compile(r"-?([1-9])\.([0-9]+)[eE]\+?0*([0-9]{1,2})")
+
+ROUNDED_EXPONENT_MIN: Final = 14
+"""A number below 10^14 has at most 14 digits, which every library writes. So ``1.5e+06`` is exact."""
+
+_IDENTIFIERS: Final = re.compile(r"(\w+_)?revision|rev|lease|ID")
+"""The fields in which a nearby number means something else. In a limit or a TTL, rounding does no harm."""
+
 _INTEGERS: Final = frozenset(
     {FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64, FieldDescriptor.TYPE_INT32, FieldDescriptor.TYPE_UINT32}
 )
@@ -40,6 +50,15 @@ _INTEGERS: Final = frozenset(
 
 class MalformedRequest(ValueError):
     """The request body is not a valid message."""
+
+
+class _Fraction(float):
+    """A number with a fraction or an exponent, and how it was written."""
+
+    text: str
+
+    def __init__(self, text: str) -> None:
+        self.text = text
 
 
 def write(message: Message) -> bytes:
@@ -82,7 +101,7 @@ def read(text: bytes, kind: type[Message]) -> Iterator[Message]:
         rest = text.decode().strip()
     except UnicodeDecodeError as error:
         raise MalformedRequest(f"the request is not UTF-8: {error}") from None
-    decoder = json.JSONDecoder()
+    decoder = json.JSONDecoder(parse_float=_Fraction)
     parser = _MessageParser()
     if not rest:
         yield kind()
@@ -156,6 +175,8 @@ def _scalar(field: Any, value: Any) -> Any:
         except binascii.Error as error:
             raise ValueError(f"illegal base64 data: {error}") from None
     if field.type in _INTEGERS:
+        if isinstance(value, str | _Fraction) and _IDENTIFIERS.fullmatch(field.name):
+            _require_all_digits(value if isinstance(value, str) else value.text)
         if isinstance(value, str):
             return int(value) if value.strip() == value and value.isascii() and "_" not in value else int("")
         if isinstance(value, bool) or (isinstance(value, float) and not value.is_integer()):
@@ -168,3 +189,16 @@ def _scalar(field: Any, value: Any) -> Any:
             raise ValueError(f"unknown enum value {value!r}")
         return known.number
     return value
+
+
+def _require_all_digits(text: str) -> None:
+    """Raise `ValueError` if a number is written with fewer digits than it has, as ``1.7989709233383e+15`` is."""
+    if (match := _SCIENTIFIC.fullmatch(text)) is None:
+        return
+    written, exponent = 1 + len(match[2]), int(match[3])
+    if exponent >= ROUNDED_EXPONENT_MIN and written <= exponent and match[2] != "0":  # 1.0e18 stands for "no bound"
+        raise ValueError(
+            f"{text} has only {written} of its {exponent + 1} digits, so the client's JSON library has rounded it; "
+            "nothing was done. Revisions and lease ids are this long after a restore or a recovery. Send them as the "
+            "strings that you received, or restore the store again with --revision-gap"
+        )

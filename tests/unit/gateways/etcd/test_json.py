@@ -59,3 +59,28 @@ def test_nesting_depth_is_limited(depth):
     else:
         with pytest.raises(MalformedRequest):
             list(read(text, pb.TxnRequest))
+
+
+@pytest.mark.parametrize("number", ["1.7989709233383e+15", "1.79897092333831E15", '"1.7989709233383e+15"', "1.2e14"])
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        (pb.WatchRequest, '{"create_request": {"start_revision": %s}}'),
+        (pb.TxnRequest, '{"compare": [{"modRevision": %s}]}'),
+        (pb.TxnRequest, '{"success": [{"request_range": {"revision": %s}}]}'),
+        (pb.CompactionRequest, '{"revision": %s}'),
+        (pb.PutRequest, '{"lease": %s}'),
+        (pb.LeaseRevokeRequest, '{"ID": %s}'),
+    ],
+)
+def test_a_rounded_revision_or_lease_is_refused_with_its_cause(kind, body, number):
+    with pytest.raises(MalformedRequest, match=r"JSON library has rounded it.*--revision-gap"):
+        list(read((body % number).encode(), kind))
+
+
+@pytest.mark.parametrize(
+    "number", ["1798970923338300", "1.798970923338301e+15", "1798970923338300.0", "1.5e+06", "1e18", "1.0E18"]
+)
+def test_a_revision_with_all_its_digits_is_accepted(number):
+    (request,) = read(b'{"revision": %s, "limit": 9.007199254741e+15}' % number.encode(), pb.RangeRequest)
+    assert (request.revision, request.limit) == (int(float(number)), 9007199254741000)
