@@ -102,7 +102,9 @@ class Sampler:
     def _fetch(self, endpoint: str) -> tuple[ReplicaSample, admin_pb2.StatusReply | None]:
         try:
             reply = admin.status(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access)
-            counters = counters_of(admin.metrics(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access))
+            # A replica that waits to join has no epoch, and gives out no metrics.
+            text = admin.metrics(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access) if reply.epoch else ""
+            counters = counters_of(text)
         except admin.AdminError as error:
             return ReplicaSample(endpoint=endpoint, problem=str(error)), None
         now = time.monotonic()

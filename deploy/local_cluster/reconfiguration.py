@@ -230,6 +230,7 @@ class Reconfigurer(BaseReconfigurer):
         self._change(request, timeout_s, command)
         self._supervisor.wait_ready([entry.replica], timeout_s)
         self._network.apply_topology()  # shapes the links to the new replica
+        self._network.apply_partition([entry.replica])
 
     def _change(self, request: admin_pb2.ReplaceMemberRequest, timeout_s: float, command: str) -> None:
         """Commit a membership change. Raises `ChangeRejected`, or `ClusterError` if the outcome is unknown."""

@@ -200,7 +200,13 @@ def _shape_transport(replica: ReplicaLayout, links: Links, access: admin.Access)
             loss=link.loss,
             rate_bytes_s=link.rate_bytes_s,
         )
-    admin.inject_faults(replica.client, request, access=access)
+    _inject_faults(replica, request, access)
+
+
+def _inject_faults(replica: ReplicaLayout, request: admin_pb2.InjectFaultsRequest, access: admin.Access) -> None:
+    """Skip a replica that waits to join, and so accepts no faults. Its links are set when it has joined."""
+    if not (replica.replaces or replica.arriving) or admin.status(replica.client, access=access).epoch:
+        admin.inject_faults(replica.client, request, access=access)
 
 
 def _shape_kernel(
@@ -252,7 +258,7 @@ def partition(
             request = admin_pb2.InjectFaultsRequest(heal=not cut)
             for other in others:
                 request.links.add(peer=other.replica, blocked=other.replica in cut)
-            admin.inject_faults(replica.client, request, access=access)
+            _inject_faults(replica, request, access)
 
 
 def measure(

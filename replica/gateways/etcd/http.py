@@ -164,6 +164,8 @@ class HttpRouter:
 
     async def _metrics(self, request: Request, response: Response) -> None:
         if not self._store.engine.config.etcd.public_metrics:
+            if reason := self._store.engine.access.undecidable:
+                raise HttpError(503, reason)
             try:
                 await self._admission.authenticate(_caller_of(request))
             except (RpcError, SynodError) as cause:

@@ -2,6 +2,9 @@
 
 A call that needs an admin first catches up with the leader. Without a quorum it is authorized by the applied state, so
 that operators can still inspect, drain and back up a survivor.
+
+A replica that waits to join cannot know whether its cluster requires credentials. Unless it authenticates callers
+itself, it answers only `Status`, and with only what `synod member` needs to add it.
 """
 
 from __future__ import annotations
@@ -54,6 +57,8 @@ class AdminGuard:
             return method
 
         async def call(request: Any, context: Any) -> Any:
+            if name == "Status" and self._access.undecidable:
+                return _public_status(await method(wire.StatusRequest(), context))
             await self._authorize(name, context)
             self._listeners.enter_call(context.local())
             return await method(request, context)
@@ -73,6 +78,8 @@ class AdminGuard:
         await self._access.catch_up()
 
     async def _authorize(self, name: str, context: Any) -> None:
+        if reason := self._access.undecidable:
+            raise RpcError(Status.UNAVAILABLE, reason)
         access, grant = self._access, None
         client = Credentials.of_call(context.invocation_metadata(), context.auth_context(), context.peer())
         role = Role.READ if name in READ_ONLY_METHODS else Role.ADMIN
@@ -92,3 +99,8 @@ class AdminGuard:
             raise RpcError(Status.UNAVAILABLE, f"the caller's rights cannot be verified: {error.reason}") from None
         by = name_caller(context.auth_context(), context.peer(), grant)
         CALLER.set({"by": by} if grant is None else {"by": by, **grant.names})
+
+
+def _public_status(status: wire.StatusReply) -> wire.StatusReply:
+    """Return which replica this is, and what its readiness probe tells every client."""
+    return wire.StatusReply(cluster=status.cluster, replica=status.replica, problem=status.problem)

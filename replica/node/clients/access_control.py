@@ -85,6 +85,11 @@ class AccessControl:
         return self._auth.enabled or self.tokens is not None
 
     @property
+    def undecidable(self) -> str:
+        """Why the replica cannot know whether clients must authenticate: it waits to join. Empty if it knows."""
+        return "" if self.required else self._availability.message(Condition.JOINING)
+
+    @property
     def replicated(self) -> bool:
         """Whether commands can name a principal. If not, the accepting replica authorizes them."""
         return self.state is not None and self._features.level >= LEVEL_3

@@ -21,6 +21,7 @@ from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
 from replica.node.availability import Condition
 from replica.rpc import Channel, Status, TlsFiles
 from replica.rpc.tls import Contexts
+from replica.wire.typed import StatusReply
 from synod.console import Settings, create_app
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.tree import RunTrees
@@ -41,13 +42,17 @@ from tests.integration.access.support import (
 from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import UsersClient, path_of, request_of
 from tests.support.mlflow_routes import SAMPLES, Scenario, served_routes
-from tests.support.nodes import nodes
+from tests.support.nodes import RequestRejected, attach, free_addresses, nodes
 from tests.support.sweeps import sweep
 from tests.unit.console.pages.page_budgets_support import log_media
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(600)]
 
 ALLOWED, DENIED, UNAUTHENTICATED = "allowed", "denied", "unauthenticated"
+JOINING = "refused to every caller, by a replica that waits to join"
+
+ANSWERED_LOCALLY = {"defragment", "moveleader", "transfer-leadership", "hash", "hashkv", "status", "health"}
+"""The methods and routes of etcd that concern one replica, which therefore does not forward them."""
 
 BEARERS = {"unknown token", "revoked file token", "member of another team", "reading user"}
 """These also request the pages with a header instead of a cookie."""
@@ -61,6 +66,15 @@ REFUSED_ALIKE = {
 Each refusal costs a TLS handshake, so short sweeps send these to only a part of MLflow's routes.
 """
 
+AT_OTHER_REPLICAS = {
+    *("certificate without a user", "unknown token", "revoked file token", "user of other keys", "reading user"),
+    *("reading file token", "password", "certificate", "admin prefix token", "admin token"),
+}
+"""One credential for each kind of proof and each level of rights, for a replica that passes its calls on."""
+
+PLACES = ("member", "forwarding", "joining")
+"""A forwarding replica passes native streams and writes to the leader. A joining one passes on etcd's calls."""
+
 
 class Site:
     """A replica with mutual TLS, a token file and users, and the mismatches that a test has seen."""
@@ -69,6 +83,11 @@ class Site:
         self.node, self.address = node, f"127.0.0.1:{node.client_port}"
         self.certificates = {name: ca.client(name) for name in ("root", "owner", "stranger")}
         self.mismatches = []
+        self.is_sampled = False
+
+    def use(self, node):
+        """Send the callers to another replica."""
+        self.node, self.address, self.is_sampled = node, f"127.0.0.1:{node.client_port}", True
 
     def tls_options(self, name):
         return {
@@ -135,6 +154,8 @@ class Site:
     async def callers(self):
         """Yield each credential, with the sample lease in place."""
         for name, rights in rules.CREDENTIALS.items():
+            if self.is_sampled and name not in AT_OTHER_REPLICAS:
+                continue
             with suppress(LeaseExists):
                 await self.admin.execute(kv.GrantLease(3_600_000, rules.LEASE))
             await self.admin.execute(kv.Put(b"md/~held/7", b"", rules.LEASE))
@@ -144,6 +165,8 @@ class Site:
 
     def expect(self, caller, route, needed, outcome):
         expected = ALLOWED if needed in caller.rights else DENIED if caller.rights else UNAUTHENTICATED
+        if outcome == JOINING and route.rpartition("/")[2].lower() in ANSWERED_LOCALLY:
+            return
         if outcome != expected:
             self.mismatches.append(f"{route} with {caller.name}: {outcome}, not {expected}")
 
@@ -166,22 +189,36 @@ def shared_tls_contexts(monkeypatch):
 
 
 @pytest.fixture
-async def site(tmp_path):
+async def site(tmp_path, request):
+    """A cluster, and the replica that the callers use: its only member, or one of `PLACES`."""
     (tmp_path / "tokens.toml").write_text(
         "".join(
             f'[[tokens]]\nname = "{name}"\nsha256 = "{hash_token(name)}"\nrole = "{role}"\n'
             for name, role in (("setup", "admin"), ("revoked", "admin"), ("reading", "read"))
         )
     )
-    ca = CertificateAuthority(tmp_path / "certificates")
-    files = ca.replica(1, ("127.0.0.1",))
-    tls = {f"security__client__{part}": str(getattr(files, part)) for part in ("authority", "certificate", "key")}
-    async with nodes(tmp_path, 1, etcd__enabled=True, security__tokens=str(tmp_path / "tokens.toml"), **tls) as cluster:
-        await cluster.start()
+    place, ca = getattr(request, "param", "member"), CertificateAuthority(tmp_path / "certificates")
+
+    def tls_of(replica):
+        files, parts = ca.replica(replica, ("127.0.0.1",)), ("authority", "certificate", "key")
+        return {f"security__{side}__{part}": str(getattr(files, part)) for side in ("client", "peer") for part in parts}
+
+    settings = {"etcd__enabled": True, "security__tokens": str(tmp_path / "tokens.toml")}
+    if place == "forwarding":  # no client reaches the address that the leader advertises
+        settings["listen__client"] = "127.0.0.1:0"
+    async with nodes(tmp_path, 2 if place == "forwarding" else 1, **settings) as cluster:
+        for replica in cluster.members:
+            await cluster.start(replica, **tls_of(replica))
         await cluster.ready()
-        site = Site(cluster.running[1], ca)
+        site = Site(await cluster.leader(), ca)
         async with site.connect("setup") as admin:
             await site.create_credentials(admin)
+            if place == "forwarding":
+                site.use(*await cluster.followers())
+            elif place == "joining":
+                cluster.members[2] = tuple(free_addresses(2))
+                await cluster.start(2, bootstrap=False, join=True, **tls_of(2))
+                site.use(cluster.running[2])
             yield site
 
 
@@ -200,6 +237,8 @@ def other_services(node):
 def outcome_of_text(text):
     """Classify a response of etcd's API."""
     assert "internal error" not in text
+    if Condition.JOINING.value in text:
+        return JOINING
     if "user name is empty" in text or "invalid auth token" in text:
         return UNAUTHENTICATED
     return DENIED if "permission denied" in text else ALLOWED
@@ -225,6 +264,7 @@ async def test_every_rpc_and_route_has_a_rule(site):
     }
 
 
+@pytest.mark.parametrize("site", ["member", "forwarding"], indirect=True)
 async def test_native_operations(site):
     async def outcome(request):
         try:
@@ -255,6 +295,7 @@ async def test_native_operations(site):
     site.assert_no_mismatch()
 
 
+@pytest.mark.parametrize("site", ["member", "forwarding"], indirect=True)
 async def test_admin_and_standard_services(site):
     paths = other_services(site.node)
     refusals = {Status.UNAUTHENTICATED: UNAUTHENTICATED, Status.PERMISSION_DENIED: DENIED}
@@ -274,6 +315,39 @@ async def test_admin_and_standard_services(site):
     site.assert_no_mismatch()
 
 
+@pytest.mark.parametrize("has_token_file", [False, True])
+async def test_a_joining_replica_serves_no_caller_whom_it_cannot_authenticate(tmp_path, has_token_file):
+    (tmp_path / "tokens.toml").write_text(f'[[tokens]]\nname = "own"\nsha256 = "{hash_token("own")}"\nrole = "admin"\n')
+    settings = {"security__tokens": str(tmp_path / "tokens.toml")} if has_token_file else {}
+    async with nodes(tmp_path, 1, etcd__enabled=True, **settings) as cluster:
+        await cluster.start()
+        async with connect_async(cluster.members[1][1], token="own", timeout_s=60) as store:
+            await add_user(store.auth, "root", "readwrite", "md/")
+            await store.auth.enable()
+        node = await cluster.join(2, *free_addresses(2))
+        address, answers = cluster.members[2][1], {}
+        async with Channel(address) as channel:
+            for name, path in other_services(node).items():
+                call = StreamClient(channel, path, StatusReply if name == "Admin/Status" else Empty)
+                call.send(Empty())
+                if name.startswith("Admin/") and not isinstance(response := await call.next(), Status):
+                    answers[name] = MessageToDict(response)
+                call.cancel()
+            for name, (needed, fields) in rules.ETCD.items():
+                call = UsersClient(channel, {}).stream("anonymous", name, request_of(name, **fields))
+                text = getattr(await call.next(), "cancel_reason", call.details)
+                call.cancel()
+                if needed and outcome_of_text(text) not in {UNAUTHENTICATED, JOINING}:
+                    answers[name] = text
+        async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+            assert (await client.get(f"http://{address}/metrics")).status_code == (401 if has_token_file else 503)
+        public = {"cluster": "test", "replica": 2, "problem": Condition.JOINING.value}
+        assert answers == ({} if has_token_file else {"Admin/Status": public})
+        with pytest.raises(RequestRejected):
+            await attach(node)
+
+
+@pytest.mark.parametrize("site", PLACES, indirect=True)
 async def test_etcds_grpc_methods(site):
     async for caller in site.callers():
         async with Channel(site.address, caller.tls) as channel:
@@ -286,6 +360,7 @@ async def test_etcds_grpc_methods(site):
     site.assert_no_mismatch()
 
 
+@pytest.mark.parametrize("site", PLACES, indirect=True)
 async def test_etcds_http_routes(site):
     routes = {
         path: method.name for path, method in site.node._gateway.routes._methods.items() if path.startswith("/v3/")
@@ -298,6 +373,8 @@ async def test_etcds_http_routes(site):
             base_url=f"https://{site.address}", verify=context, headers=headers, timeout=60, trust_env=False
         ) as client:
             for path, needed in rules.ETCD_PAGES.items():
+                if needed and not site.node.engine.started:
+                    continue  # it has only its token file to go by; see the test of a joining replica
                 site.expect(caller, path, needed, outcome_of_text((await client.get(path)).text[:100]))
             for path, name in sorted(routes.items(), key=lambda route: list(rules.ETCD).index(route[1])):
                 needed, fields = rules.ETCD[name]
