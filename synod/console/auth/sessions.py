@@ -12,11 +12,12 @@ from __future__ import annotations
 import hmac
 import logging
 import secrets
+import time
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
-from cachetools import LRUCache
+from cachetools import TTLCache
 
 from replica.access.passwords import parse_password_token
 from replica.client import AsyncStore
@@ -29,6 +30,7 @@ LOCAL_SESSIONS_MAX: Final = 1000
 """Beyond that, the least recently used must sign in again."""
 
 SHARED_LIFETIME_S: Final = 12 * 3600
+"""From the sign-in, however much the session is used. A local session lasts as long."""
 
 _OWN_LOGIN: Final = "login."
 """Begins the id of a session that owns its login. Consoles of release 0.5 could not read a cookie with a new field."""
@@ -68,7 +70,7 @@ class Sessions:
     def __init__(self, keys: CookieKeys | None) -> None:
         self._keys = keys
         self._own_csrf_key = secrets.token_bytes(32)
-        self._local = LRUCache[str, Session](LOCAL_SESSIONS_MAX)
+        self._local = TTLCache[str, Session](LOCAL_SESSIONS_MAX, SHARED_LIFETIME_S, timer=_wall_clock)
 
     def find(self, cookie: str) -> Session:
         """Return the session of a cookie, or else an anonymous one."""
@@ -106,6 +108,11 @@ class Sessions:
         """Return the CSRF tokens that are valid for a session. The first is for new forms."""
         keys = [self._own_csrf_key] if self._keys is None else self._keys.csrf_keys
         return [hmac.digest(key, session.id.encode("utf-8", "surrogateescape"), "sha256").hex() for key in keys]
+
+
+def _wall_clock() -> float:
+    """Return the time of day, which unlike a monotonic clock also advances while a laptop sleeps."""
+    return time.time()
 
 
 async def _share(session: Session, store: AsyncStore, keys: CookieKeys) -> Session:

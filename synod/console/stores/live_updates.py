@@ -19,8 +19,6 @@ from starlette.responses import JSONResponse, Response
 from replica.client import AsyncWatch
 from replica.client.errors import SynodError
 from replica.kv.operations import prefix_end
-from synod.console.auth.rights import Caller
-from synod.console.monitoring.readiness import Readiness
 from synod.console.pages.query_params import integer_param
 from synod.console.web.streaming import ClosingResponse
 from synod.metadata import AsyncMetadata
@@ -119,16 +117,20 @@ async def changes(request: Request) -> Response:
     await metadata.open()
     events = stream(metadata, watches_of(metadata, identity, after))
     return ClosingResponse(
-        _until_ended(events, request.app.state.readiness, request.state.visitor.caller),
+        _until_ended(events, request),
         media_type="text/event-stream",
         headers={"x-accel-buffering": "no"},  # or nginx would hold events back until its buffer is full
     )
 
 
-async def _until_ended(events: AsyncGenerator[str, None], readiness: Readiness, caller: Caller) -> AsyncIterator[str]:
+async def _until_ended(events: AsyncGenerator[str, None], request: Request) -> AsyncIterator[str]:
     """End a stream when the console is stopping, or its session cannot be confirmed. Its client reconnects."""
+    readiness, visitor = request.app.state.readiness, request.state.visitor
+    caller = visitor.caller
     async with aclosing(events):
         async for event in events:
+            if visitor.signed_in and not request.app.state.visitors.of(request).signed_in:  # it has expired
+                return
             if event.startswith("event: change"):
                 try:
                     await caller.confirm_sign_in("stale")
