@@ -6,6 +6,7 @@ partitions) and `Reconfigurer` (membership changes).
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import time
 import uuid
@@ -38,6 +39,7 @@ from deploy.local_cluster.shaping import LinkRoundTrip, parse_shaping
 from deploy.local_cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 from replica.consensus.timing import require_overridable
 from replica.files.cluster_directory import default_directory
+from replica.files.unfinished import MARKER, describe_unfinished, marked_unfinished
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig
@@ -62,6 +64,7 @@ class Cluster:
     @classmethod
     def open(cls, folder: str | Path) -> Self:
         """Open an existing cluster."""
+        _require_finished(Path(folder))
         with cluster_errors():
             return cls(Path(folder), load(Path(folder)))
 
@@ -91,6 +94,7 @@ class Cluster:
         hosts: str | Path = "",
         disk_faults: bool = False,
         congestion_control: str = "",
+        restoring: bool = False,
     ) -> Self:
         """Create a cluster's directory and validate the configuration of every replica, without starting any.
 
@@ -106,8 +110,11 @@ class Cluster:
         are their flags. That is for benchmarks: there is no TLS, and only netem or the relay can shape the links.
 
         ``disk_faults`` enables `hang_disk` and `slow_disk`. Each sync then passes through a supervisor process.
+        ``restoring`` is for a caller that has marked the directory as unfinished, and goes on to fill it.
         """
         folder = Path(folder)
+        if not restoring:
+            _require_finished(folder)
         if cls.exists(folder):
             raise ClusterError(f"{folder} holds a cluster already: `synod cluster up` without options resumes it")
         if not 1 <= replicas <= REPLICAS_MAX:
@@ -219,7 +226,19 @@ class Cluster:
         if running := ", ".join(str(each.replica) for each in self._supervisor.running()):
             raise ClusterError(f"replicas {running} are running: take the cluster down first")
         self._supervisor.release(wipe=True)
-        shutil.rmtree(self.folder)
+        self.remove_directory(self.folder)
+
+    @staticmethod
+    def remove_directory(folder: Path) -> None:
+        """Delete the directory of a cluster that is down. Until it is gone, it is marked as unfinished."""
+        with marked_unfinished(folder, shlex.join(["synod", "cluster", "down", "--wipe", "--folder", str(folder)])):
+            for entry in sorted(folder.iterdir()):
+                if entry.is_dir() and not entry.is_symlink():
+                    shutil.rmtree(entry)
+                elif entry.name != MARKER:
+                    entry.unlink()
+        if not folder.is_symlink():
+            folder.rmdir()
 
     def discard_volumes(self) -> None:
         """Delete the data outside the cluster's directory, killing the replicas that run in containers."""
@@ -462,3 +481,8 @@ class Cluster:
         starts the survivors. Repeating an interrupted call completes it.
         """
         self._reconfigurer.recover(survivors)
+
+
+def _require_finished(folder: Path) -> None:
+    if problem := describe_unfinished(folder):
+        raise ClusterError(problem)

@@ -11,7 +11,8 @@ from deploy.administration.members import ChangeRejected, Members
 from replica.node.config import NodeConfig
 from replica.node.config.replacements import record_contacts
 from replica.node.errors import NodeFailure
-from replica.node.startup import format_data_directory
+from replica.node.startup import format_errors, format_seeded
+from replica.storage.data_directory import creating
 from replica.wire.v1 import admin_pb2
 
 
@@ -33,9 +34,11 @@ def prepare_replacement(
     if lost is None:
         raise ChangeRejected(f"no member of cluster {present.cluster!r} is at {place.peer}; nothing was done")
     replica = admin.settings(members.coordinator()[1], access=access).unused_replica
+    data = Path(config.data)
     try:
-        format_data_directory(replace(config, cluster=present.cluster, replica=replica, join=True, bootstrap=False))
-        record_contacts(Path(config.data), {member.peer_address: member.replica for member in present.members})
-    except (NodeFailure, OSError) as error:
+        with format_errors(data), creating(data, "synod member prepare"):
+            format_seeded(replace(config, cluster=present.cluster, replica=replica, join=True, bootstrap=False), None)
+            record_contacts(data, {member.peer_address: member.replica for member in present.members})
+    except NodeFailure as error:
         raise ChangeRejected(f"{error}; the members were not changed: a replacement needs an empty directory") from None
     return lost, replica

@@ -34,6 +34,7 @@ from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.emulation.topology import available
 from deploy.local_cluster.shaping import SHAPINGS
 from replica.consensus.interface import LEADER_REGION
+from replica.files.unfinished import is_unfinished
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from synod.cli.arguments import Duration, timeout_option
@@ -202,6 +203,14 @@ def _abandon(found: Cluster) -> None:
 @cli_errors()
 def down(folder: Path | None, wipe: bool) -> None:
     """Shut all replicas down; the data is kept unless --wipe is given."""
+    folder = folder or default_directory()
+    if wipe and is_unfinished(folder):  # no replica runs there
+        try:
+            Cluster.remove_directory(folder)
+        except OSError as error:
+            raise ClusterError(f"{folder} is not deleted: {error.strerror}") from None
+        click.echo("the unfinished cluster is deleted")
+        return
     found = open_cluster(folder)
     try:
         killed = found.down()

@@ -19,6 +19,7 @@ from deploy.administration.members import ChangeRejected, Members
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
 from replica.access.passwords import environment_token
+from replica.files.unfinished import is_unfinished
 from replica.text.output import printable
 from synod.cli.arguments import combine_options
 
@@ -100,7 +101,7 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
         """Open the local cluster."""
         if self.store_url:
             raise click.ClickException(f"{self.store_url} is a store without members: this command needs a cluster")
-        if self.folder is None and not Cluster.exists(default_directory()):
+        if self.folder is None and not (Cluster.exists(default_directory()) or is_unfinished(default_directory())):
             raise ClusterError(
                 f"{default_directory()} holds no cluster: name a running one with --endpoints or SYNOD_ENDPOINTS, "
                 "or start one with `synod cluster up`"

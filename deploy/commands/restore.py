@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 from contextlib import AbstractContextManager
@@ -14,9 +15,13 @@ from click.core import ParameterSource
 
 from deploy.cluster import Cluster, ClusterError, default_directory
 from deploy.commands.options import base_port_option, cli_errors, parse_option
+from deploy.configuration.layout import CERTIFICATES, ENDPOINTS, FILE_NAME
+from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
+from replica.files.unfinished import is_unfinished, marked_unfinished
 from replica.text.output import printable
 from replica.text.plurals import counted
 from synod.cli import complete_backup
+from synod.cli.arguments import command_line
 from synod.cli.backup import backup_input
 from synod.cli.local_store import default_cluster_runs
 from synod.cli.serve import read_config, warn_of_weak_options
@@ -88,8 +93,12 @@ def restore(
     none of these   the local store, if this machine has no cluster
 
     Keys keep their revisions and versions, leases get their full TTL, and users have the rights that they had then. The
-    store has a new identity, so it rejects replicas and clients of the original, even at the same addresses. New
-    revisions start far above any issued after the backup, so that no revision is reused.
+    store has a new identity, so it rejects replicas and clients of the original, even at the same addresses. Under a
+    protocol with a total order, new revisions start far above any issued after the backup. They then have 16 digits:
+    for JSON clients that write only 14, as Lua's cjson does, pass --revision-gap. Under a protocol that orders by key,
+    each key continues from its own revision, so those issued since the backup are issued again.
+
+    An interrupted restore leaves nothing that starts. Run the same command again.
 
     FILE may be the directory or URL of `synod backup --all`. Run --files once too, before the replicas start. A backup
     file has no artifact files; if they are at another path now, run `synod md relocate`.
@@ -128,7 +137,9 @@ def restore(
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
             node = read_config({"config_path": config, "settings": settings}, initial=True)
             with _open_keys(file, snapshot, _scratch_for(Path(node.data))) as source:
-                restored = restore_replica(source, node, label=label, replace=replace, revision_gap=revision_gap)
+                restored = restore_replica(
+                    source, node, label=label, replace=replace, revision_gap=revision_gap, command=command_line()
+                )
             warn_of_weak_options(node)
             security = node.security
             _report(restored, f"replica {node.replica}", protected=bool(security.tokens or security.client.authority))
@@ -145,7 +156,9 @@ def restore(
             _reject_options("is for a replica of a cluster", "config", "settings", "label")
             url = endpoints or os.environ.get("SYNOD_ENDPOINTS") or _default_store()
             with _open_keys(file, snapshot) as source:
-                restored = restore_embedded(source, url, replace=replace, revision_gap=revision_gap)
+                restored = restore_embedded(
+                    source, url, replace=replace, revision_gap=revision_gap, command=command_line()
+                )
             _report(restored, "the store", protected=True)
     except (BackupError, ConfigurationError, SynodError) as error:
         raise click.ClickException(str(error)) from None
@@ -167,7 +180,7 @@ def _rehearse(file: str, snapshot: str | None) -> None:
 
 def _default_store() -> str:
     """Return the local store's URL, unless a cluster may be meant."""
-    if Cluster.exists(default_directory()) or default_cluster_runs():
+    if Cluster.exists(default_directory()) or is_unfinished(default_directory()) or default_cluster_runs():
         raise click.UsageError(
             "this machine has a cluster, so name the target: --folder NEW, --config FILE, or --endpoints local: for "
             "the local store; nothing was restored"
@@ -223,7 +236,7 @@ def _restore_local_cluster(
 
     layout["options"] = dict(map(parse_option, layout["options"]))
     with _open_keys(file, snapshot) as source:
-        cluster = restore_cluster(source, folder, revision_gap=revision_gap, **layout)
+        cluster = restore_cluster(source, folder, revision_gap=revision_gap, command=command_line(), **layout)
         made = (
             f"{counted(len(cluster.layout.replicas), 'replica')} of {layout['protocol']} in {folder}, made from {file}"
         )
@@ -234,31 +247,42 @@ def _restore_local_cluster(
     click.echo(printable(f"start it with: {shlex.join(['synod', 'cluster', 'up', '--folder', str(folder)])}"))
 
 
-def restore_cluster(file: Path, folder: Path, *, revision_gap: int | None = None, **layout: Any) -> Cluster:
+def restore_cluster(
+    file: Path, folder: Path, *, revision_gap: int | None = None, command: str = "synod restore", **layout: Any
+) -> Cluster:
     """Create, without starting it, a cluster whose replicas all hold the backup's contents.
 
     New revisions start ``revision_gap`` after the backup's; by default after any that can have been issued since
-    (`replica.kv.history_origin`). ``layout`` is for `Cluster.create`.
+    (`replica.kv.history_origin`). ``layout`` is for `Cluster.create`. After a kill, the directory is refused with the
+    advice to repeat ``command``.
     Raises `ClusterError`, leaving the directory unchanged.
     """
     from replica.node.errors import NodeFailure
     from replica.node.startup import format_data_directory
 
-    if folder.exists() and any(folder.iterdir()):
-        raise ClusterError(f"{folder} is not empty: a backup is restored into an empty directory; nothing was changed")
     existed = folder.exists()
+    if existed and any(folder.iterdir()) and not is_unfinished(folder):
+        raise ClusterError(f"{folder} is not empty: a backup is restored into an empty directory; nothing was changed")
+    failure: BaseException | None = None
     try:
-        gap = _default_revision_gap(file) if revision_gap is None else revision_gap
-        cluster = Cluster.create(folder, node={"etcd": {"enabled": True}}, **layout)
-        for config in cluster.configurations():
-            format_data_directory(config, backup=file, revision_gap=gap)
-        cluster.formatted()
-    except (NodeFailure, ClusterError) as error:
-        _clear(folder, keep=existed)
+        folder.mkdir(parents=True, exist_ok=True)
+        with marked_unfinished(folder, command):
+            try:
+                _remove_cluster_files(folder)
+                gap = _default_revision_gap(file) if revision_gap is None else revision_gap
+                cluster = Cluster.create(folder, node={"etcd": {"enabled": True}}, restoring=True, **layout)
+                for config in cluster.configurations():
+                    format_data_directory(config, backup=file, revision_gap=gap)
+                cluster.formatted()
+            except BaseException as error:  # noqa: BLE001 - raised below, when the marker is gone too
+                failure = error
+                _remove_cluster_files(folder)
+        if failure is not None:
+            if not existed:
+                folder.rmdir()
+            raise failure
+    except (NodeFailure, ClusterError, OSError) as error:
         raise ClusterError(f"{error}; nothing was restored") from None
-    except BaseException:
-        _clear(folder, keep=existed)
-        raise
     return cluster
 
 
@@ -279,8 +303,10 @@ def _default_revision_gap(file: Path) -> int:
         return REVISION_GAP  # formatting rejects the backup next, with a better message
 
 
-def _clear(folder: Path, *, keep: bool) -> None:
-    if folder.exists():
-        shutil.rmtree(folder)
-    if keep:
-        folder.mkdir()
+def _remove_cluster_files(folder: Path) -> None:
+    """Remove what a restore writes, and nothing that the user has put beside it."""
+    for entry in sorted(folder.iterdir()):
+        if entry.name == CERTIFICATES or re.fullmatch(r"replica-\d+", entry.name):
+            shutil.rmtree(entry)
+        elif entry.name in {FILE_NAME, ENDPOINTS} or entry.match(f"{TEMPORARY_PREFIX}*{TEMPORARY_SUFFIX}"):
+            entry.unlink()

@@ -28,7 +28,7 @@ from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import ObjectMachine
 from replica.node.persistence.export import Pages, export_registers, export_state
 from replica.node.state import ReplicatedState, make_state
-from replica.storage.data_directory import is_formatted
+from replica.storage.data_directory import is_formatted, require_finished
 from replica.storage.errors import StorageError
 from replica.storage.inspection import shared_lock
 from replica.storage.markers import Marker
@@ -52,6 +52,10 @@ def back_up_directory(destination: Destination, data: Path) -> BackupSummary:
 def export_directory(data: Path, destination: Destination) -> Iterator[tuple[BackupHeader, Pages]]:
     """Yield the contents of ``data``, using scratch space beside ``destination``. Raises `BackupError`."""
     if not is_formatted(data):
+        try:
+            require_finished(data)
+        except StorageError as error:
+            raise BackupError(f"no backup was made: {error}") from None
         raise BackupError(f"{data} is not a data directory: use the one in the replica's configuration")
     copy = data
     try:

@@ -15,19 +15,20 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
 from replica.client.port import PortOptions, StreamLost, open_port
 from replica.consensus.interface import ConfigurationError, validate_configuration
 from replica.consensus.registry import find_protocol
+from replica.files.unfinished import is_unfinished
 from replica.node.config import NodeConfig
 from replica.node.embedded import embedded_config
 from replica.node.errors import NodeFailure
 from replica.node.seeding import Seed, VerifiedBackup
 from replica.node.startup import format_seeded
-from replica.storage.data_directory import is_formatted, restored_name
+from replica.storage.data_directory import creating, is_formatted, restored_name, staging_path
 from replica.storage.disk.files import remove_tree, sync_directory
 from replica.storage.errors import StorageError
 from replica.storage.inspection import shared_lock
@@ -35,6 +36,8 @@ from replica.storage.quorum_loss import default_revision_gap
 from replica.storage.snapshots.backup import BackupError
 
 from .summary import BackupSummary
+
+COMMAND: Final = "synod restore"
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -63,11 +66,13 @@ def restore_replica(
     replace: bool = False,
     revision_gap: int | None = None,
     exclusive: Callable[[], AbstractContextManager[None]] = nullcontext,
+    command: str = COMMAND,
 ) -> Restored:
     """Create the data directory of ``config`` from the backup ``file``. Raises `BackupError`.
 
     ``label`` determines the new identity in place of the members' addresses. With ``replace``, an existing data
-    directory is moved aside. ``exclusive`` is entered for writing, after the backup was verified.
+    directory is moved aside. ``exclusive`` is entered for writing, after the backup was verified. If the restore
+    is interrupted, the directory is refused with the advice to repeat ``command``.
     """
     data = Path(config.data).resolve()
     try:
@@ -83,17 +88,19 @@ def restore_replica(
         gap = default_revision_gap(backup.revision, backup.header.created) if revision_gap is None else revision_gap
         seed = Seed(backup, cluster, spec, gap, propose_gap=len(config.members) > 1)
         with exclusive():
-            previous = _write(config, seed, replace=replace)
+            previous = _write(config, seed, command, replace=replace)
     except (StorageError, StreamLost, NodeFailure, ConfigurationError, OSError) as error:
         raise BackupError(f"{error}; nothing was restored") from None
     return Restored(config, BackupSummary(backup.header, backup.footer), previous)
 
 
-def restore_embedded(file: Path, url: str, *, replace: bool = False, revision_gap: int | None = None) -> Restored:
+def restore_embedded(
+    file: Path, url: str, *, replace: bool = False, revision_gap: int | None = None, command: str = COMMAND
+) -> Restored:
     """Restore the store ``local:``, ``local:DIRECTORY`` or ``file:PATH``. Raises `BackupError`, `InvalidArgument`."""
     port = open_port(url, PortOptions())
     data = Path(port.endpoints[0].partition(":")[2])
-    restore = partial(restore_replica, file, replace=replace, revision_gap=revision_gap)
+    restore = partial(restore_replica, file, replace=replace, revision_gap=revision_gap, command=command)
     if isinstance(port, _OnDemandPort):
         return restore(embedded_config(str(data / "data")), exclusive=port.stopped)
     if not url.startswith("file:"):
@@ -109,29 +116,37 @@ def _derive_identity(backup: VerifiedBackup, config: NodeConfig, label: str) -> 
     return restored_name(config.cluster, hashlib.sha256(inputs).hexdigest())
 
 
-def _write(config: NodeConfig, seed: Seed, *, replace: bool) -> Path | None:
+def _write(config: NodeConfig, seed: Seed, command: str, *, replace: bool) -> Path | None:
     """Format the data directory, and return where its predecessor is now."""
     data = Path(config.data)
     created = [path for path in (data, *data.parents) if not path.exists()]
     owner = (created[-1].parent if created else data).stat()
+    staged = staging_path(data)
     if not (replace and is_formatted(data)):
-        format_seeded(config, seed)
-        _give_to(owner, created[-1] if created else data)
+        with creating(data, command):
+            format_seeded(config, seed)
+            _give_to(owner, created[-1] if created else data)
+            if is_unfinished(staged):  # an interrupted restore has moved the predecessor aside already
+                remove_tree(staged)
         return None
     if data.is_mount():
         raise BackupError(f"{data}: is a mount point, which cannot be moved aside: empty it first")
     previous = data.with_name(f"{data.name}.before-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%f}Z")
-    staged = data.with_name(f".{data.name}.restoring")
     with shared_lock(data):
-        try:
+        if not is_unfinished(staged):  # earlier releases set no marker
             remove_tree(staged)
-            format_seeded(msgspec.structs.replace(config, data=str(staged)), seed)
-            _give_to(owner, staged)
-            data.rename(previous)
-            staged.rename(data)
-        finally:
-            remove_tree(staged)
-    sync_directory(data.parent)
+        with creating(staged, command, moved_to=data):
+            try:
+                format_seeded(msgspec.structs.replace(config, data=str(staged)), seed)
+                _give_to(owner, staged)
+                data.rename(previous)
+                staged.rename(data)
+            except BaseException:
+                if previous.exists() and not data.exists():
+                    previous.rename(data)
+                remove_tree(staged)
+                raise
+            sync_directory(data.parent)
     return previous
 
 

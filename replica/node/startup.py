@@ -6,6 +6,8 @@ mistaken for the replica's data. The request is ignored for a directory that is 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +17,14 @@ from replica.consensus.switching import why_not_switchable
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.history_origin import REVISION_GAP
 from replica.storage import errors
-from replica.storage.data_directory import COMPATIBLE_FORMAT, Identity, has_partial_restore, is_formatted, read_identity
+from replica.storage.data_directory import (
+    COMPATIBLE_FORMAT,
+    Identity,
+    creating,
+    is_formatted,
+    read_identity,
+    require_finished,
+)
 from replica.storage.disk.environment import is_exhausted, is_full
 from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
@@ -26,7 +35,14 @@ from .config.memory import TIGHT_WAL_BYTES, is_tight
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
 from .seeding import Seed, VerifiedBackup
 
-__all__ = ["format_seeded", "to_node_failure", "describe_differences", "open_data", "format_data_directory"]
+__all__ = [
+    "format_seeded",
+    "format_errors",
+    "to_node_failure",
+    "describe_differences",
+    "open_data",
+    "format_data_directory",
+]
 
 
 _MISMATCHES = (
@@ -34,6 +50,7 @@ _MISMATCHES = (
     errors.DirectoryInUse,
     errors.NewerFormat,
     errors.NotFormatted,
+    errors.UnfinishedDirectory,
     errors.WrongCluster,
     errors.WrongProtocol,
     errors.WrongReplica,
@@ -48,7 +65,10 @@ def format_data_directory(
     With a ``backup``, the new cluster starts with the backup's contents, ``revision_gap`` revisions later
     (`replica.kv.history_origin`). All replicas must be given the same backup and gap.
     """
+    path = Path(config.data)
     if backup is None:
+        with format_errors(path):
+            require_finished(path)
         return format_seeded(config, None)
     if not config.bootstrap:
         raise BadDataDirectory("restore: a joining replica receives its state from the cluster")
@@ -56,15 +76,14 @@ def format_data_directory(
         seed = Seed(VerifiedBackup(backup), config.cluster, find_protocol(config.protocol.name), revision_gap)
     except BackupError as error:
         raise BadDataDirectory(f"restore: {error}") from error
-    return format_seeded(config, seed)
+    with format_errors(path), creating(path, "synod restore"):
+        return format_seeded(config, seed)
 
 
 def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
     """Format the data directory with the contents of ``seed``, or empty. Raises `NodeFailure`."""
     path = Path(config.data)
-    if seed is None and config.bootstrap and has_partial_restore(path):
-        raise BadDataDirectory(f"{path}: a restore into it has not finished: run `synod restore` again, or empty it")
-    try:
+    with format_errors(path):
         return format_storage(
             path,
             cluster=config.cluster,
@@ -74,6 +93,13 @@ def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
             records=None if seed is None else seed.log_writes(),
             format_min=COMPATIBLE_FORMAT if seed is None else seed.format_min,
         )
+
+
+@contextmanager
+def format_errors(path: Path) -> Iterator[None]:
+    """Convert the errors of formatting ``path`` to `NodeFailure`."""
+    try:
+        yield
     except StorageError as error:
         raise to_node_failure(error) from error
     except OSError as error:

@@ -4,6 +4,7 @@
     LOCK          held (flock) by the process that has the directory open
     OWNER         names that process, in an embedded or local store (`replica.ownership.directory_lock`)
     LAST-BACKUP   empty; modified when a backup of the cluster is complete
+    UNFINISHED    only while a restore or `synod member prepare` creates the directory (`replica.files.unfinished`)
     log/          the consensus log and its WAL: promises, accepted values and the snapshot manifest
     state/        the applied state, which can be rebuilt
     snapshots/    immutable snapshots; its staging/ holds those being written or received
@@ -43,13 +44,14 @@ import os
 import re
 import time
 import uuid
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
 
 import msgspec
 
+from replica.files.unfinished import MARKER, describe_unfinished, is_unfinished, marked_unfinished
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock, DirectoryOwned
 
 from .disk.files import FILE_MODE, make_directory, remove_tree, sync_directory, write_file
@@ -60,6 +62,7 @@ from .errors import (
     NewerFormat,
     NotFormatted,
     StorageError,
+    UnfinishedDirectory,
     WrongCluster,
     WrongReplica,
 )
@@ -125,8 +128,26 @@ def resolve_cluster(path: Path, configured: str) -> str:
     return stored if is_restored(stored) and base_name(stored) == base_name(configured) else configured
 
 
-def has_partial_restore(path: Path) -> bool:
-    """Return True if a restore into the unformatted directory ``path`` was interrupted."""
+def staging_path(path: Path) -> Path:
+    """Return where a restore builds the directory that is to replace ``path``."""
+    path = path.resolve()
+    return path.parent / f".{path.name}.restoring"
+
+
+def require_finished(path: Path) -> None:
+    """Raise `UnfinishedDirectory` if the command that creates ``path`` was interrupted, or still runs."""
+    problem = describe_unfinished(path)
+    if not (problem or (path / "FORMAT").is_file()):
+        # A replacing restore moves the old directory aside, and then the new one into its place.
+        problem = describe_unfinished(staging_path(path))
+        if not problem and _has_partial_restore(path):
+            problem = f"{path}: a restore into it has not finished: run `synod restore` again, or empty it"
+    if problem:
+        raise UnfinishedDirectory(problem)
+
+
+def _has_partial_restore(path: Path) -> bool:
+    """Return True if a restore by release 0.10.0 or earlier, which set no marker, was interrupted."""
     try:
         return is_restored(msgspec.json.decode((path / "FORMAT.new").read_bytes(), type=Identity).cluster)
     except (OSError, msgspec.DecodeError):
@@ -178,8 +199,36 @@ class DataDirectory:
 
 
 def is_formatted(path: Path) -> bool:
-    """Return True if the directory has an identity file."""
-    return (path / "FORMAT").is_file()
+    """Return True if the directory has an identity file, and the command that created it has finished."""
+    return (path / "FORMAT").is_file() and not is_unfinished(path)
+
+
+@contextmanager
+def creating(path: Path, command: str, *, moved_to: Path | None = None) -> Iterator[None]:
+    """Mark a new data directory as unfinished while the block formats and completes it.
+
+    What an interrupted command left there is formatted again. Raises `AlreadyFormatted`, `OSError`.
+    """
+    if not is_unfinished(path):
+        _require_empty(path)
+    make_directory(path)
+    with marked_unfinished(path, command, moved_to=moved_to):
+        yield
+
+
+def _require_empty(path: Path) -> None:
+    """Raise `AlreadyFormatted` unless a directory is missing, empty, or holds only an interrupted format."""
+    if is_formatted(path):
+        raise AlreadyFormatted(
+            f"{path}: is already formatted; start the replica on it as it is, or choose an empty directory"
+        )
+    if path.is_dir() and not any((path / name).is_file() for name in ("FORMAT.new", MARKER)):
+        found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
+        found = [name for name in found if name != "LOCK" and name.partition(".")[0] != OWNER_FILE]
+        if found:
+            raise AlreadyFormatted(
+                f"{path}: is not empty (it holds {found[0]!r}) and is not a data directory; choose an empty one"
+            )
 
 
 def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDirectory], None]) -> None:
@@ -188,18 +237,7 @@ def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDire
     Raises `AlreadyFormatted` if it is not empty, `DirectoryInUse`, `OSError`.
     """
     path = path.absolute()
-    if is_formatted(path):
-        raise AlreadyFormatted(
-            f"{path}: is already formatted; start the replica on it as it is, or choose an empty directory"
-        )
-    interrupted = (path / "FORMAT.new").is_file()
-    if path.is_dir() and not interrupted:
-        found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
-        found = [name for name in found if name != "LOCK" and name.partition(".")[0] != OWNER_FILE]
-        if found:
-            raise AlreadyFormatted(
-                f"{path}: is not empty (it holds {found[0]!r}) and is not a data directory; choose an empty one"
-            )
+    _require_empty(path)
     make_directory(path)
     with DataDirectory(path, identity, _lock(path, identity)) as directory:
         if is_formatted(path):  # by another process, since the first check
@@ -208,6 +246,7 @@ def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDire
         # replica can have run on the directory.
         draft = path / "FORMAT.new"
         draft.write_bytes(msgspec.json.encode(identity))
+        (path / "FORMAT").unlink(missing_ok=True)  # of an unfinished directory
         sync_directory(path)
         for part in (directory.log, directory.state, directory.snapshots):
             remove_tree(part)
@@ -228,7 +267,11 @@ def upgrade_format(directory: DataDirectory, version: int = COMPATIBLE_FORMAT) -
 
 
 def read_identity(path: Path) -> Identity:
-    """Read the identity without taking the lock. Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`."""
+    """Read the identity without taking the lock. Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`.
+
+    Also raises `UnfinishedDirectory`.
+    """
+    require_finished(path)
     try:
         content = (path / "FORMAT").read_bytes()
     except (FileNotFoundError, NotADirectoryError):

@@ -19,6 +19,10 @@ class NotFormatted(StorageError):
     """The path is not a data directory: it does not exist, is empty, or has no identity file."""
 
 
+class UnfinishedDirectory(StorageError):
+    """The command that creates the data directory has not finished."""
+
+
 class AlreadyFormatted(StorageError):
     """Formatting would overwrite existing data."""
 

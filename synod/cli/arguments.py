@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 import os
 import re
+import shlex
 from collections.abc import Callable
 from functools import reduce
 from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 from click.decorators import FC
 
 _UNITS_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -82,3 +84,17 @@ class OutputPath(click.Path):
         if not os.access(above, os.W_OK | os.X_OK):
             self.fail(f"{str(found)!r} cannot be written: {str(above)!r} is not writable.", param, ctx)
         return found
+
+
+def command_line() -> str:
+    """Return the running command as it was typed, to be stored and repeated. The credentials in URLs are left out."""
+    context = click.get_current_context()
+    words = ["synod", *context.command_path.removeprefix(context.find_root().command_path).split()]
+    for parameter in context.command.params:
+        name = parameter.name or ""
+        if context.get_parameter_source(name) is not ParameterSource.COMMANDLINE:
+            continue
+        for value in context.params[name] if parameter.multiple else [context.params[name]]:
+            words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
+            words += [] if value is True else [re.sub(r"(?<=://)[^/]*@", "", str(value))]
+    return shlex.join(words)

@@ -1,0 +1,73 @@
+"""The marker of a directory that a command has begun to create or delete, and has not finished.
+
+The marker is the first thing that the command writes and the last that it removes, so its removal is the commit point.
+Whatever would use a marked directory refuses it. So nothing has ever run on one, and a repeat may start over.
+
+The file holds one line, which tells the user what to repeat. A kill may leave it empty.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from replica.files.atomic_files import flush_directory
+from replica.files.file_locks import lock_if_supported
+from replica.system.platforms import flush
+
+MARKER: Final = "UNFINISHED"
+
+_LINE_BYTES_MAX: Final = 8192
+
+
+def is_unfinished(directory: Path) -> bool:
+    """Return True if a directory is marked."""
+    return os.path.isfile(directory / MARKER)
+
+
+def describe_unfinished(directory: Path) -> str:
+    """Return why a marked directory cannot be used, and what to do; an empty string if it is not marked."""
+    if not is_unfinished(directory):
+        return ""
+    try:
+        with (directory / MARKER).open("rb") as file:
+            command = file.readline(_LINE_BYTES_MAX).decode(errors="replace").strip()
+    except OSError:
+        command = ""
+    return (
+        f"{directory}: {f'`{command}`' if command else 'the command that writes it'} has not finished: if it was "
+        "interrupted, run it again; to give it up, empty the directory"
+    )
+
+
+@contextmanager
+def marked_unfinished(directory: Path, command: str, *, moved_to: Path | None = None) -> Iterator[None]:
+    """Mark an existing directory durably until the block has succeeded. The caller makes its own writes durable.
+
+    ``moved_to`` is where the block moves the directory.
+    Raises `OSError`, with ``EBUSY`` if a running process has marked it.
+    """
+    descriptor = os.open(directory / MARKER, os.O_WRONLY | os.O_CREAT, 0o644)
+    try:
+        try:
+            lock_if_supported(descriptor)
+            is_busy = not os.fstat(descriptor).st_nlink  # its owner has just finished
+        except BlockingIOError:
+            is_busy = True
+        if is_busy:
+            raise OSError(errno.EBUSY, "another command is writing it", str(directory))
+        os.ftruncate(descriptor, 0)
+        os.write(descriptor, f"{' '.join(command.splitlines())}\n".encode(errors="replace"))
+        flush(descriptor)
+        flush_directory(directory)
+        yield
+        directory = moved_to or directory
+        flush_directory(directory)
+        (directory / MARKER).unlink()
+        flush_directory(directory)
+    finally:
+        os.close(descriptor)
