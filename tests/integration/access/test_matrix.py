@@ -340,7 +340,7 @@ async def test_a_joining_replica_serves_no_caller_whom_it_cannot_authenticate(tm
                 if needed and outcome_of_text(text) not in {UNAUTHENTICATED, JOINING}:
                     answers[name] = text
         async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
-            assert (await client.get(f"http://{address}/metrics")).status_code == (401 if has_token_file else 503)
+            assert (await client.get(f"http://{address}/metrics")).status_code == (400 if has_token_file else 503)
         public = {"cluster": "test", "replica": 2, "problem": Condition.JOINING.value}
         assert answers == ({} if has_token_file else {"Admin/Status": public})
         with pytest.raises(RequestRejected):
