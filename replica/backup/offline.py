@@ -13,7 +13,6 @@ import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,6 +21,7 @@ from replica.consensus.interface import ConfigurationError, CorruptRecord, Proto
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
+from replica.files.scratch_files import scratch_directory
 from replica.kv.footprints import BatchFootprints
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
@@ -62,7 +62,7 @@ def export_directory(data: Path, destination: Destination) -> Iterator[tuple[Bac
         with ExitStack() as resources:
             resources.enter_context(shared_lock(data))
             scratch = destination.absolute().parent if isinstance(destination, Path) else None
-            copy = Path(resources.enter_context(TemporaryDirectory(prefix=".synod-", dir=scratch)))
+            copy = resources.enter_context(scratch_directory(prefix=".synod-", directory=scratch))
             _copy_directory(data.absolute(), copy)
             header, pages = _export(resources.enter_context(open_storage(copy, durability="none")))
             yield header, resources.enter_context(closing(pages))

@@ -16,7 +16,6 @@ from heapq import merge
 from itertools import chain, groupby
 from operator import attrgetter
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from msgspec.structs import replace
@@ -26,6 +25,7 @@ from replica.client.errors import PermissionDenied, Unauthenticated, Unsupported
 from replica.client.port import open_port, scheme_of
 from replica.client.status import ReplicaStatus
 from replica.client.transport.admin import AdminPort
+from replica.files.scratch_files import scratch_directory
 from replica.kv.export import Entry
 from replica.node.persistence.export import new_header, paginate
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, write_pages
@@ -177,7 +177,7 @@ def _find_source(members: Sequence[ReplicaStatus], base: BackupBase) -> ReplicaS
 
 def _write_on_base(destination: Destination, stream: BackupStream, base: BackupBase) -> BackupSummary:
     """Write a whole backup from ``base`` and the changes since."""
-    with TemporaryDirectory(dir=destination.parent if isinstance(destination, Path) else None) as directory:
+    with scratch_directory(directory=destination.parent if isinstance(destination, Path) else None) as directory:
         # The replica would end a stream that waits while many unchanged keys are copied.
         file = Path(directory, "changes")
         write_pages(file, stream.header, ([item for item, _ in page] for page in stream.pages))

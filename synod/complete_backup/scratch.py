@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Store, connect
+from replica.files import scratch_files
 from replica.kv.operations import KeyValue, prefix_end
 from replica.storage.snapshots.backup import BackupReader, write_pages
 from synod.metadata.errors import WrongLayout
@@ -33,8 +33,8 @@ UNREADABLE: Final = (WrongLayout, ValueError, msgspec.MsgspecError)
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
     """Yield a private temporary directory."""
-    with tempfile.TemporaryDirectory(prefix="synod-backup-") as directory:
-        yield Path(directory)
+    with scratch_files.scratch_directory(prefix="synod-backup-") as directory:
+        yield directory
 
 
 @contextmanager

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
 
 from replica.files.atomic_files import flush_directory, flush_path
+from replica.files.scratch_files import scratch_directory
 from replica.files.textfiles import TextFileError, text_lines
 from synod.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
 
@@ -34,12 +34,11 @@ def exported_to(path: Path) -> Iterator[Path]:
     """
     if path.exists():
         raise TransferFileError(f"{path}: File exists; an export never overwrites")
-    try:
-        scratch = tempfile.TemporaryDirectory(dir=path.parent, prefix=".synod-export-")
-    except OSError as error:
-        raise TransferFileError(f"{path}: {error.strerror or error}") from None
-    with scratch as directory:
-        staged = Path(directory) / path.name
+    with ExitStack() as stack:
+        try:
+            staged = stack.enter_context(scratch_directory(prefix=".synod-export-", directory=path.parent)) / path.name
+        except OSError as error:
+            raise TransferFileError(f"{path}: {error.strerror or error}") from None
         yield staged
         flush_path(staged)
         if path.exists():
