@@ -6,7 +6,8 @@ import os
 import re
 import shlex
 import shutil
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +18,7 @@ from deploy.cluster import Cluster, ClusterError, default_directory
 from deploy.commands.options import base_port_option, cli_errors, parse_option
 from deploy.configuration.layout import CERTIFICATES, ENDPOINTS, FILE_NAME
 from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
-from replica.files.unfinished import is_unfinished, marked_unfinished
+from replica.files.unfinished import MARKER, is_unfinished, marked_unfinished
 from replica.text.output import printable
 from replica.text.plurals import counted
 from synod.cli import complete_backup
@@ -260,30 +261,35 @@ def restore_cluster(
     from replica.node.errors import NodeFailure
     from replica.node.startup import format_data_directory
 
-    existed = folder.exists()
-    if existed and any(folder.iterdir()) and not is_unfinished(folder):
+    if folder.exists() and any(folder.iterdir()) and not is_unfinished(folder):
         raise ClusterError(f"{folder} is not empty: a backup is restored into an empty directory; nothing was changed")
-    failure: BaseException | None = None
     try:
-        folder.mkdir(parents=True, exist_ok=True)
-        with marked_unfinished(folder, command):
-            try:
-                _remove_cluster_files(folder)
-                gap = _default_revision_gap(file) if revision_gap is None else revision_gap
-                cluster = Cluster.create(folder, node={"etcd": {"enabled": True}}, restoring=True, **layout)
-                for config in cluster.configurations():
-                    format_data_directory(config, backup=file, revision_gap=gap)
-                cluster.formatted()
-            except BaseException as error:  # noqa: BLE001 - raised below, when the marker is gone too
-                failure = error
-                _remove_cluster_files(folder)
-        if failure is not None:
-            if not existed:
-                folder.rmdir()
-            raise failure
+        with _creating_cluster(folder, command):
+            gap = _default_revision_gap(file) if revision_gap is None else revision_gap
+            cluster = Cluster.create(folder, node={"etcd": {"enabled": True}}, restoring=True, **layout)
+            for config in cluster.configurations():
+                format_data_directory(config, backup=file, revision_gap=gap)
+            cluster.formatted()
     except (NodeFailure, ClusterError, OSError) as error:
         raise ClusterError(f"{error}; nothing was restored") from None
     return cluster
+
+
+@contextmanager
+def _creating_cluster(directory: Path, command: str) -> Iterator[None]:
+    """Mark a directory as unfinished during the block. Remove what an interrupted or a failed restore has written."""
+    existed = directory.exists()
+    directory.mkdir(parents=True, exist_ok=True)
+    with marked_unfinished(directory, command):
+        _remove_cluster_files(directory)
+        try:
+            yield
+        except BaseException:
+            _remove_cluster_files(directory)
+            (directory / MARKER).unlink()
+            if not existed:
+                directory.rmdir()
+            raise
 
 
 def _default_revision_gap(file: Path) -> int:

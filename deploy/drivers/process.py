@@ -27,6 +27,7 @@ POLL_S = 0.02
 START_TIMEOUT_S = 5.0
 """Time to wait for a new process's command line to appear."""
 
+PID_FILE = "pid"
 KILL_TIMEOUT_S = 10.0
 """A killed process that still exists after this long is stuck in the kernel."""
 
@@ -68,6 +69,8 @@ class ProcessDriver(Driver):
         command = wrap(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
             replica.process = _spawn(command, nothing.fileno(), log.fileno())
+        with contextlib.suppress(OSError):  # the layout, which is saved next, has it too
+            (home / PID_FILE).write_text(f"{replica.process}\n", encoding="ascii")
         replica.formatted = True
         self._await_command_line(folder, replica)
 
@@ -87,11 +90,17 @@ class ProcessDriver(Driver):
             time.sleep(POLL_S)
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
-        if not replica.process:
-            return False
-        _reap(replica.process)
-        command = _command_line(replica.process)
-        return str(_config(folder, replica)) in command or f"--data-dir={_home(folder, replica) / 'data'}" in command
+        if replica.process:
+            _reap(replica.process)
+        if _is_replica(replica.process, folder, replica):
+            return True
+        # A command that was killed after it had started the replica has not saved the process id in the layout.
+        with contextlib.suppress(OSError, ValueError):
+            process = int((_home(folder, replica) / PID_FILE).read_bytes())
+            if process != replica.process and _is_replica(process, folder, replica):
+                replica.process, replica.formatted = process, True
+                return True
+        return False
 
     def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
         if not self.alive(folder, replica):
@@ -144,6 +153,14 @@ class ProcessDriver(Driver):
             time.sleep(POLL_S)
         replica.process = 0
         return True
+
+
+def _is_replica(process: int, folder: Path, replica: ReplicaLayout) -> bool:
+    """Return True if a process runs, and is this replica: its id may have been reused."""
+    if process <= 0:
+        return False
+    command = _command_line(process)
+    return str(_config(folder, replica)) in command or f"--data-dir={_home(folder, replica) / 'data'}" in command
 
 
 def _synod_command(folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:

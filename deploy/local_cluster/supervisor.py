@@ -79,6 +79,9 @@ class Supervisor:
     def ensure_running(self, replica: ReplicaLayout) -> None:
         if not self.alive(replica):
             self.start(replica)
+        elif not self._directory.layout.in_service:  # a killed command has started it
+            self._directory.layout.in_service = True
+            self._directory.save()
 
     def stop(self, replica: ReplicaLayout, timeout_s: float = STOP_TIMEOUT_S) -> bool:
         """Stop a replica if it is running. Return False if it had to be killed."""

@@ -63,6 +63,12 @@ class Unavailable(NotCommitted):
     advice = "try again once a majority of the replicas is up and reachable"
 
 
+class StoreUnfinished(Unavailable):
+    """The directory of a local or ``file:`` store is still being restored, or its restore was interrupted."""
+
+    advice = "let the restore finish, or repeat it"
+
+
 class Importing(Unavailable):
     """A migration is importing data; the store serves no clients until it ends."""
 

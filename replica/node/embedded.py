@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
 from replica import __version__
-from replica.client.errors import InvalidArgument
+from replica.client.errors import InvalidArgument, StoreUnfinished
 from replica.client.port import PortOptions, StreamLost
 from replica.client.transport.interface import measuring_space
 from replica.consensus.frontiers import reach
@@ -32,6 +32,7 @@ from replica.driver.manifest import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.memory import MemoryStore
 from replica.storage.data_directory import EMBEDDED_CLUSTER, resolve_cluster
+from replica.storage.errors import UnfinishedDirectory
 from replica.wire import typed as wire
 
 from .administration.retention import RetentionManager
@@ -309,7 +310,8 @@ class EmbeddedPort:
         try:
             await replica.start()
         except NodeFailure as failure:
-            raise StreamLost(str(failure)) from failure
+            is_unfinished = isinstance(failure.__cause__, UnfinishedDirectory)
+            raise StreamLost(str(failure), StoreUnfinished if is_unfinished else None) from failure
         return replica
 
 

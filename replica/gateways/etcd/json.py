@@ -200,5 +200,5 @@ def _require_all_digits(text: str) -> None:
         raise ValueError(
             f"{text} has only {written} of its {exponent + 1} digits, so the client's JSON library has rounded it; "
             "nothing was done. Revisions and lease ids are this long after a restore or a recovery. Send them as the "
-            "strings that you received, or restore the store again with --revision-gap"
+            "strings that you received, or restore the original backup again with --revision-gap"
         )

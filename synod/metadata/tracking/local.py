@@ -18,9 +18,10 @@ from typing import Final
 
 import msgspec
 
-from replica.client.errors import Unavailable
+from replica.client.errors import StoreUnfinished, Unavailable
 from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
+from replica.files.unfinished import describe_unfinished
 from replica.ownership.directory_lock import DirectoryLock, DirectoryOwned
 from replica.ownership.process import Liveness, ProcessRecord
 from replica.system.children import python_command
@@ -127,6 +128,8 @@ class LocalPort:
         if (lock := self._try_lock()) is None:
             return self._published()
         with closing(lock):
+            if problem := describe_unfinished(self._directory / "data"):
+                raise StreamLost(problem, StoreUnfinished)
             if self._spawned:
                 raise StreamLost(f"the local store in {self._directory} did not start: {self._last_line()}")
             self._start(lock)

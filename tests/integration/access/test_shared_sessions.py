@@ -13,7 +13,7 @@ from replica.client import InvalidArgument, Unsupported, connect_async
 from replica.client.auth import SignIns
 from synod.console import Settings, create_app
 from synod.console.auth.cookie_keys import CookieKeys
-from synod.console.auth.sessions import SHARED_LIFETIME_S
+from synod.console.auth.sessions import SHARED_LIFETIME_S, Sessions
 from synod.metadata import AsyncMetadata
 from tests.integration.access.support import add_team, console_client, post_form, stand_in_ui
 from tests.support.nodes import free_addresses, nodes
@@ -194,3 +194,11 @@ def test_an_unusable_key_is_refused_at_the_start(tmp_path, content):
         (tmp_path / "key").write_text(content)
     with pytest.raises(InvalidArgument, match="cannot use the cookie key file"):
         create_app(Settings(endpoints="memory:", cookie_key_file=str(tmp_path / "key")))
+
+
+async def test_a_session_without_a_cookie_key_ends_after_12_hours_however_much_it_is_used(monkeypatch):
+    sessions, began = Sessions(None), time.time()
+    cookie = (await sessions.begin("token", None)).cookie
+    for age_s, token in ((60, "token"), (SHARED_LIFETIME_S - 600, "token"), (SHARED_LIFETIME_S + 600, None)):
+        monkeypatch.setattr(time, "time", lambda age_s=age_s: began + age_s)
+        assert sessions.find(cookie).token == token

@@ -12,6 +12,7 @@ from replica.backup.online import merge_newest
 from replica.backup.retention import next_backup, prune
 from replica.client import connect
 from replica.client.port import PortOptions
+from replica.files.unfinished import marked_unfinished
 from replica.gateways.etcd import bolt
 from replica.kv.export import tombstone
 from replica.kv.operations import KeyValue
@@ -211,3 +212,20 @@ def test_a_recovery_that_is_refused_stops_no_replica(tmp_path):
             assert admin.status(cluster.endpoints[0], timeout_s=60).incarnation == 1
     finally:
         cluster.down(timeout_s=0)
+
+
+def test_a_repeated_restore_of_a_cluster_replaces_only_its_own_files():
+    command = "restore backup --folder new --replicas 2 --base-port 0"
+    synod(command)
+    assert "is not empty" in synod(command, 1).stderr
+    Path("new/UNFINISHED").write_text(f"synod {command}\n")  # as after a kill before the last step
+    Path("new/notes.txt").write_text("the user's")
+    for refused in ("cluster up --folder new", "cluster start 1 --folder new", "member list --folder new"):
+        assert f"`synod {command}` has not finished" in synod(refused, 1).stderr
+    with marked_unfinished(Path("new"), "another"):
+        assert "another command is writing it" in synod(command, 1).stderr
+        assert Path("new/replica-2").exists()
+    Path("new/UNFINISHED").touch()
+    synod("restore backup --folder new --replicas 1 --base-port 0")
+    left = {path.name for path in Path("new").iterdir()}
+    assert left == {"cluster.json", "endpoints", "replica-1", "notes.txt"}
