@@ -10,6 +10,7 @@ import click
 
 from deploy.administration import admin
 from deploy.administration.members import LEADER_TIMEOUT_S
+from deploy.administration.mixed_releases import OTHER_RELEASE, compare_digests
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
@@ -21,6 +22,9 @@ INCOMPLETE: Final = 5
 
 TIMEOUT_S: Final = 600.0
 POLL_S: Final = 0.05
+DIGEST_DIGITS: Final = 16
+
+NO_COMMON_POSITION: Final = "across releases, it could not be read at the others' position: repeat this without writes"
 
 
 @click.command()
@@ -38,13 +42,15 @@ def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
     \b
     Exit status:
       0  all members hold the same state
-      1  nothing was compared
+      1  the comparison could not begin
       4  some replicas differ; the output says which, and from which revision
       5  the replicas that were compared agree, but some were not compared
     """
     if not timeout_s:
         click.echo(f"A comparison needs time, so it waits for up to the default of {TIMEOUT_S:g} s.", err=True)
     reply = admin.verify(_coordinator(target), timeout_s=timeout_s or TIMEOUT_S, access=target.credentials())
+    if not reply.differ and any(each.problem.startswith(OTHER_RELEASE) for each in reply.replicas):
+        _compare_releases(target, reply, timeout_s or TIMEOUT_S)
     missing = [each.replica for each in reply.replicas if not each.digest]
     if as_json:
         fields = ("replica", "position", "revision", "keys", "digest", "problem")
@@ -59,6 +65,28 @@ def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
         sys.exit(DIFFER)
     if missing:
         sys.exit(INCOMPLETE)
+
+
+def _compare_releases(target: ClusterTarget, reply: admin_pb2.VerifyReply, timeout_s: float) -> None:
+    """Replace the rows of a check that has left out the replicas of another release, if it can compare more."""
+    rows = {each.replica: each for each in reply.replicas if each.digest or each.problem.startswith(OTHER_RELEASE)}
+    statuses = target.members().statuses()
+    addresses = {status.replica: address for address, status in statuses.items() if status.replica in rows}
+    digests, differ = compare_digests(addresses, target.credentials(), timeout_s)
+    if not differ and len(digests) <= sum(bool(row.digest) for row in rows.values()):
+        for row in rows.values():
+            row.problem += "" if row.digest else f"; {NO_COMMON_POSITION}"
+        return
+    for replica, row in rows.items():
+        row.CopyFrom(admin_pb2.VerifiedReplica(replica=replica, problem=NO_COMMON_POSITION))
+        if (found := digests.get(replica)) is not None:
+            row.position, row.revision, row.keys, row.problem = found.applied, found.revision, found.keys, ""
+            row.digest = found.digest.rpartition("-")[2][:DIGEST_DIGITS]
+    reply.compared, reply.differ = reply.parts, differ
+    if differ:
+        reply.finding = (
+            "at this position. They run different releases, so none was stopped: replace the one that differs"
+        )
 
 
 def _coordinator(target: ClusterTarget) -> str:
@@ -90,6 +118,8 @@ def _line(replica: admin_pb2.VerifiedReplica) -> str:
 def _summary(reply: admin_pb2.VerifyReply, missing: list[int]) -> str:
     if reply.differ:
         return f"the replicas differ {reply.finding}"
+    if missing and len(reply.replicas) - len(missing) < 2:
+        return "nothing was compared: no two replicas took part"
     share = ""
     if reply.compared < reply.parts:
         share = f" in the {reply.compared} of {reply.parts} parts that were not being written"
