@@ -21,7 +21,6 @@ from replica.client.errors import PermissionDenied, StorageFull, SynodError
 from replica.storage.snapshots.backup import BackupHeader, BackupReader
 from synod.datasets.content.errors import ContentError
 from synod.datasets.content.publishing.digests import Progress
-from synod.metadata.assets.stored_files import path_in
 from synod.metadata.backend import Backend
 from synod.metadata.backup.creation import SavedFiles, SnapshotWriter
 from synod.metadata.backup.repository import BackupError
@@ -35,9 +34,10 @@ from synod.metadata.storage.artifact_root import RootAccess, RootLocator, descri
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.discovery import find_prefixes
+from synod.metadata.storage.file_access import path_in
 from synod.metadata.store import AsyncMetadata
 
-from .locks import RepositoryLock
+from .locks import STALE_S, RepositoryLock
 from .scratch import UNREADABLE, file_index, find_stores, scratch_directory
 from .snapshots import CompleteBackups, CompleteSnapshot, StoreFiles, recorded_root
 
@@ -107,6 +107,13 @@ class CompleteBackup:
         self._allow_missing_external = allow_missing_external
         self._scrub = Scrub(self._repository, scrub_bytes)
         self._report = CompleteReport()
+        self.summary: BackupSummary | None = None
+        """Of the keys, once they are read; also if the backup has failed afterwards."""
+
+    @property
+    def written_bytes(self) -> int:
+        """What it has added to the backup so far."""
+        return sum(self._repository.written.values())
 
     def run(self, write_keys: Callable[..., BackupSummary], store: Store | None) -> CompleteReport:
         """Add a snapshot. Raises `ContentError`, `SynodError`, and what ``write_keys`` raises.
@@ -117,11 +124,13 @@ class CompleteBackup:
         self._repository.create_private()
         with RepositoryLock(self._repository, "backup") as lock, scratch_directory() as directory:
             lock.wait_for_pruning()
+            self._repository.remove_unfinished_files(1000 * int(STALE_S))
             self._repository.index_blobs()
             (digests, blobs), file = self._read_last_snapshot(), directory / "keys"
             self._scrub.begin(blobs)
             with ExitStack() as pins:
                 summary, prefixes = self._write_pinned(file, write_keys, store, pins)
+                self.summary = summary
                 stores = self._save_stores(file, summary.header, prefixes, digests, store) if prefixes else []
             with BackupReader(file) as reader:
                 keys = self._backups.save_keys(reader.items(), verify=self._verify)
@@ -139,7 +148,7 @@ class CompleteBackup:
             revision=summary.header.revision,
             keys=summary.footer.keys,
             possibly_behind=bool(summary.header.behind),
-            copied_bytes=sum(self._repository.written.values()),
+            copied_bytes=self.written_bytes,
             warnings=warnings_of(summary.header) + self._report.warnings + snapshot.warnings,
             problems=snapshot.problems,
         )

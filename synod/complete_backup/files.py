@@ -16,10 +16,11 @@ from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeN
 from synod.datasets.content.publishing.digests import Progress, ProgressMeter
 from synod.datasets.content.storage.listing import check_name
 from synod.datasets.content.storage.sources import Source
-from synod.metadata.assets.stored_files import map_in_threads, path_in, require_inside
+from synod.metadata.assets.stored_files import map_in_threads
 from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
 from synod.metadata.backup.trace_files import TRACES
 from synod.metadata.storage.artifact_root import PROBE_FILE
+from synod.metadata.storage.file_access import path_in, require_inside
 from synod.metadata.storage.file_paths import is_pinned, parse_path
 
 from .snapshots import CompleteBackups, CompleteSnapshot

@@ -24,7 +24,7 @@ from replica.text.plurals import counted
 from synod.datasets.content.errors import ContentError, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.publishing.digests import Progress, ProgressMeter
-from synod.metadata.assets.stored_files import SHA256, find_root, map_in_threads
+from synod.metadata.assets.stored_files import SHA256, map_in_threads
 from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
 from synod.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
 from synod.metadata.backup.trace_files import TRACES
@@ -33,6 +33,7 @@ from synod.metadata.model import FILE_TYPE, Artifact
 from synod.metadata.storage.addresses import process_root, root_uri
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import PREFIX, Database
+from synod.metadata.storage.file_access import find_root
 from synod.metadata.sync import Metadata
 from synod.metadata.traces.check import file_faults
 from synod.metadata.traces.files import TraceFiles

@@ -10,17 +10,12 @@ import msgspec
 from synod.datasets.content.manifest import MANIFEST
 from synod.datasets.content.storage.sources import Source, is_web
 from synod.metadata.assets.mounted_versions import with_optional_directory
-from synod.metadata.assets.stored_files import (
-    StorageOptions,
-    find_root,
-    is_finished_model,
-    map_in_threads,
-    verify_files,
-)
+from synod.metadata.assets.stored_files import StorageOptions, is_finished_model, map_in_threads, verify_files
 from synod.metadata.check import FAULTS_MAX
 from synod.metadata.model import Artifact
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_access import find_root
 from synod.metadata.traces.check import file_faults
 from synod.metadata.traces.files import TraceFiles
 from synod.metadata.traces.store import find_roots

@@ -16,7 +16,7 @@ from synod.datasets.content.errors import NoData
 from synod.datasets.content.manifest import MANIFEST
 from synod.datasets.content.storage.sources import Source
 from synod.metadata.arguments import as_text, path_to_text
-from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
+from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, stat, uri_in, verify_files
 from synod.metadata.backend import Backend
 from synod.metadata.batching import batched
 from synod.metadata.errors import InvalidValue
@@ -24,6 +24,7 @@ from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MA
 from synod.metadata.objects.file_registry import Registration, Release, path_of
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
 from synod.metadata.storage.codec import decode_address, decode_object, encode
+from synod.metadata.storage.file_access import path_in
 from synod.metadata.storage.file_paths import pinned_root, to_location
 from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder

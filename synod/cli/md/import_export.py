@@ -58,6 +58,9 @@ def target_connection(connection: dict[str, Any], *, dry_run: bool, create: bool
 @click.argument("filter", default="")
 @at_option
 @_artifacts_option
+@click.option(
+    "--include", multiple=True, metavar="DIRECTORY|URL", help="To MLflow: also export what artifacts name in here."
+)
 @store_options
 def export_command(
     *,
@@ -68,6 +71,7 @@ def export_command(
     artifacts: str | None,
     prefix: str,
     as_json: bool,
+    include: tuple[str, ...] = (),
     **connection: Any,
 ) -> None:
     """Export all metadata to FILE, or the objects of a TYPE (- for all) that match FILTER.
@@ -87,8 +91,12 @@ def export_command(
     if file == "mlflow" and "://" in type:  # without a URL, it is the name of a file
         if filter:
             raise click.UsageError("an export to MLflow takes no filter")
-        export_to_server(type, at=at, artifacts=artifacts, as_json=as_json, prefix=prefix, **connection)
+        export_to_server(
+            type, at=at, artifacts=artifacts, include=include, as_json=as_json, prefix=prefix, **connection
+        )
         return
+    if include:
+        raise click.UsageError("--include is for an export to MLflow: no other has files")
 
     def warn(problem: str) -> None:
         click.echo(f"left out: {printable(problem)}", err=True)

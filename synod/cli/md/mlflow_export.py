@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
@@ -16,6 +17,9 @@ from replica.text.plurals import counted_kinds
 from synod.cli.exit_status import FAILED, fail
 from synod.cli.md.common import check_source, open_metadata
 
+if TYPE_CHECKING:
+    from synod.metadata import Metadata
+
 CLIENT_DEFAULTS: Final = {
     "MLFLOW_DISABLE_TELEMETRY": "true",
     "MLFLOW_SUPPRESS_PRINTING_URL_TO_STDOUT": "true",
@@ -24,7 +28,9 @@ CLIENT_DEFAULTS: Final = {
 }
 
 
-def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json: bool, **connection: Any) -> None:
+def export_to_server(
+    url: str, *, at: int | None, artifacts: str | None, include: Sequence[str] = (), as_json: bool, **connection: Any
+) -> None:
     """Copy a store to an MLflow server, and print the report. Exits with a failure if anything has failed."""
     if not re.fullmatch(r"https?://[^/@\s]+(/[^@\s]*)?", url):  # it may hold a password, so no message repeats it
         raise click.UsageError(
@@ -40,8 +46,11 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
         fail(str(error), FAILED)
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         check_source(metadata, "exported")
+        _withhold_synod_credentials(metadata, url)
         try:
-            report = export_to_mlflow(metadata, url, at=at, artifacts=artifacts, progress=_show_progress)
+            report = export_to_mlflow(
+                metadata, url, at=at, artifacts=artifacts, include=include, progress=_show_progress
+            )
         except ExportStopped as error:
             for line in error.report.moved:  # the next export finds them in place, and would not name them
                 click.echo(f"moved: {printable(line)}", err=True)
@@ -62,6 +71,26 @@ def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json
                 click.echo(f"{label}: {printable(line)}")
     if report.failed:
         fail("everything was copied except what is listed as failed. Remove the causes, and export again", FAILED)
+
+
+def _withhold_synod_credentials(metadata: Metadata, url: str) -> None:
+    """Remove the variables from which MLflow's client would send a credential of this store to another server."""
+    from replica.client.artifact_roots import RootRecord
+    from synod.metadata.storage.artifact_root import consoles_of
+    from synod.metadata.to_mlflow.credentials import SECRETS, find_synod_secrets
+
+    if not any(map(os.environ.get, SECRETS)):
+        return
+    store = metadata.store
+    record = store.call(lambda inner: metadata._inner(inner).backend.db.artifact_root.recorded()) or RootRecord()
+    consoles = {*record.consoles, *consoles_of(record)}
+    for name in find_synod_secrets(os.environ, url, store.options.port_options().token, consoles):
+        del os.environ[name]
+        click.echo(
+            f"Warning: {name} holds a credential of this Synod store, so it is not sent. If the server needs one, set "
+            "the variable to that server's",
+            err=True,
+        )
 
 
 def _show_progress(stage: str, done: int, total: int) -> None:

@@ -194,7 +194,8 @@ def prune(*, run: str, keep: int, keep_best: Any, as_json: bool, **connection: A
 )  # fmt: skip
 @click.option("--unregistered", is_flag=True, help="Also uploads that were never registered. Sync all spools first.")
 @click.option("--legacy", is_flag=True, help="Also deleted files of earlier releases, if no other store has this root.")
-@click.option("--adopt", multiple=True, metavar="ID", help="Also the files of this store id, whose store is gone.")
+@click.option("--adopt", multiple=True, metavar="ID", help="From now on, also the files of this store, which is gone.")
+@click.option("--withdraw", multiple=True, metavar="ID", help="Withdraw the adoption of this store.")
 @artifacts_option
 @click.option("--all", "all_stores", is_flag=True, help="Every metadata store of the cluster, such as each team's.")
 @click.option("--progress/--no-progress", default=None, help="Print each stage; by default one line every 5 s.")
@@ -205,10 +206,12 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
     It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
-    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s", "purge_cut_off")}
+    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s", "purge_cut_off", "withdraw")}
     one_store = click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT
-    if all_stores and (one_store or arguments["legacy"] or arguments["adopt"]):
-        raise click.UsageError("--all excludes --prefix, --team, --legacy and --adopt, which concern one store")
+    if all_stores and (one_store or arguments["legacy"] or arguments["adopt"] or arguments["withdraw"]):
+        raise click.UsageError(
+            "--all excludes --prefix, --team, --legacy, --adopt and --withdraw, which concern one store"
+        )
     with (
         open_metadata(as_json=as_json, strict=True, **options) as metadata,
         progress_reporter(progress, quiet=as_json) as reporter,

@@ -12,19 +12,22 @@ Its pinned copies are read-only here for every caller; see `synod.console.artifa
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from replica.client.errors import PermissionDenied
-from replica.kv.auth.records import ALL_KEYS
+from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
 from replica.kv.operations import prefix_end
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.tree import FileTree
 from synod.console.auth.rights import request_rights
+from synod.datasets.content.storage.sources import Source
 from synod.metadata.backend import Backend
 from synod.metadata.errors import NotFound
 from synod.metadata.identifiers import external_id_of, padded_native_id
 from synod.metadata.lifecycle.experiments import read_artifact_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from synod.metadata.storage.file_access import ForeignFileFinder, NamedFiles, StoreAccess
 from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
 from synod.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
 
@@ -57,6 +60,19 @@ class ArtifactScope:
         rights, first = await request_rights(), self._prefix.encode()
         keys = rights.writable if write else rights.readable
         return keys == ALL_KEYS or (keys.covers(first, prefix_end(first)) and await self._owns(path, write=write))
+
+    async def allows_sharing(self, path: str) -> bool:
+        """Like `allows`, for files that all readers of the store will get. An administrator's rights add nothing."""
+        if not await self.allows(path):
+            return False
+        rights = await request_rights()
+        if rights.readable != ALL_KEYS or rights == FULL_RIGHTS:  # confined already; or there is no authentication
+            return True
+        root, access = self._root.uri, StoreAccess(self._prefix)
+        file = Source(root).child(path)
+        if not await asyncio.to_thread(access.may_read, file, root):
+            return False
+        return not await ForeignFileFinder(self._backend.db, access).find([NamedFiles(file.uri, root, [file])])
 
     def is_hidden_from_team(self, path: str) -> bool:
         """Return True if the root is shared, and only administrators can reach a path."""

@@ -65,7 +65,7 @@ async def create_version(trees: RunTrees, digests: DigestTasks, store: MlflowSto
         backend = store.metadata.backend
         _, version = await store.registry.reader.find_version(created.name, created.version, backend.db.newest_revision)
         path, paths = trees.root.path_of(version.uri), ProxyPaths(trees.root, store, backend.db.newest_revision)
-        if lists_files(version) and not version.digest and path is not None and await paths.scope.allows(path):
+        if lists_files(version) and not version.digest and path is not None and await paths.scope.allows_sharing(path):
             await digests.run(complete_manifest(backend, version.id, trees.root.uri), version.uri, DIGEST_WAIT_S)
     return {"model_version": created}
 
@@ -96,14 +96,14 @@ class _SourceFiles:
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
             await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
         owner = await paths.run_of(path)
-        if owner is None and not await paths.scope.allows(path):
+        if owner is None and not await paths.scope.allows_sharing(path):
             return VersionFiles(source.files)
         tree = owner and await self._trees.read(self._backend, owner.run, owner.directory, txn.revision)
         mounts = tree.logged_at(owner.name) if owner and tree else []
         name, role = (owner.name, SOURCE_ROLE + owner.name) if owner else ("", "model")
         if inherited := await self._inherit(txn, mounts, name):
             return inherited._replace(role=role)
-        has_directory = (owner is None or owner.directory.is_layer) and await paths.scope.allows(path)
+        has_directory = (owner is None or owner.directory.is_layer) and await paths.scope.allows_sharing(path)
         files = await self._list(txn, paths, path if has_directory else None, name, mounts)
         uri = await self._directory_of(files) if files else await self._empty_directory(paths, owner, path)
         if uri is None:
@@ -140,10 +140,10 @@ class _SourceFiles:
         contents: list[tuple[Layer, Sequence[File]]] = []
         stored: dict[Layer, str] = {}
         for layer, path in mounts:
-            if path is None or not await paths.scope.allows(path):
+            if path is None or not await paths.scope.allows_sharing(path):
                 raise invalid(
-                    f"The source includes {layer.name!r}, which is at {layer.uri}, where this server cannot read it. "
-                    "No version was created: log it into the server's artifact root."
+                    f"The source includes {layer.name!r}, which is at {layer.uri}, where this server cannot read it "
+                    "for this store. No version was created: log it into the server's artifact root."
                 )
             contents.append((layer, await self._list_logged(txn, layer, path)))
             stored[layer] = path

@@ -3,35 +3,30 @@
 from __future__ import annotations
 
 import hashlib
-import posixpath
-import re
 import threading
 from contextlib import ExitStack, suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from replica.access.teams import team_of_prefix
 from replica.files.scratch_files import scratch_file
 from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
 from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
 from synod.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
 from synod.datasets.content.publishing.file_store import store_file, store_manifest
 from synod.datasets.content.reading.fileset import manifest_directory
-from synod.datasets.content.storage.drivers import is_chained
 from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.sources import Source, file_name, is_web
-from synod.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
+from synod.datasets.content.storage.sources import Source, file_name
+from synod.metadata.assets.stored_files import StorageOptions, stat, verify_files
 from synod.metadata.model import Artifact
 from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.storage.artifact_root import RootAccess
-from synod.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
+from synod.metadata.storage.file_access import StoreAccess, is_indirect, path_in, require_inside
+from synod.metadata.storage.file_paths import pinned_directory, to_location
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.pin_records import CopiedFiles
 
 INLINE_BYTES_MAX: Final = 16 << 10
-
-_STORE_TAG: Final = re.compile(rf"/{STORES}/(?:protected-)?([0-9a-f]{{16}})[-/]", re.IGNORECASE)
 
 
 def copy_version(
@@ -41,9 +36,10 @@ def copy_version(
 
     Raises `ContentError`, also soon after ``cancelled`` is set.
     """
-    if is_web(version.uri) or is_chained(version.uri):
+    if is_indirect(version.uri):
         raise UnsafeName(f"{version.uri} is neither in a directory nor in an object store")
-    is_own = _is_own(version.uri, prefix, access.root)
+    rights = StoreAccess(prefix)
+    is_own = rights.is_own_upload(version.uri, access.root)
     if not (is_own or version.digest):
         raise UnsafeName(f"{version.uri} is not among this store's files, and the version has no digest")
     top = Source(version.uri.removesuffix("/"), access.options)
@@ -58,7 +54,7 @@ def copy_version(
         meter = ProgressMeter(stop_if_cancelled, 0)
         target, origin = directory.child(check_name(file.name)), top.child(file.name) if is_directory else top
         # A writer chose the URI, and can read the copy. So it must not lead to what only this process may read.
-        if _is_foreign(origin.uri, prefix) or not (is_own or file.digest):
+        if rights.is_foreign(origin) or not (is_own or (file.digest and rights.may_read_known(origin))):
             raise UnsafeName(f"{origin.uri} is not among this store's files")
         return _copy_file(require_inside(access.root, origin) if is_own else origin, target, file, meter)
 
@@ -96,7 +92,7 @@ def read_manifest(version: Artifact, options: StorageOptions) -> Manifest:
     if (external := manifest.external) is None:
         return manifest
     source = Source(manifest_directory(version.uri, manifest), options).child(check_name(external.name))
-    if is_web(source.uri) or is_chained(source.uri) or source.size() != external.size:
+    if is_indirect(source.uri) or source.size() != external.size:
         raise Changed(f"{source.uri} is not the manifest of {version.label}")
     content = b"".join(source.stream())
     if f"sha256:{hashlib.sha256(content).hexdigest()}" != external.digest:
@@ -133,15 +129,3 @@ def _copy_file(origin: Source, target: Source, listed: File, meter: ProgressMete
             raise Changed(f"{origin.uri} does not match its digest")
         store_file(local, target, file, meter, owned=True)
     return file
-
-
-def _is_own(uri: str, prefix: str, root: str) -> bool:
-    path = path_in(root, uri) or ""
-    if path.startswith((f"{STORES}/{prefix_tag(prefix)}", pinned_directory(prefix))):
-        return True
-    return not team_of_prefix(prefix) and parse_path(f"/{path}") is not None
-
-
-def _is_foreign(uri: str, prefix: str) -> bool:
-    match = _STORE_TAG.search(posixpath.normpath(to_location(uri)))
-    return match is not None and not prefix_tag(prefix).startswith(match[1].lower())

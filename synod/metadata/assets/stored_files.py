@@ -6,24 +6,21 @@ import asyncio
 import hashlib
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from replica.system.platforms import native_path
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import ContentError, NoData, UnsafeName
+from synod.datasets.content.errors import ContentError, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.publishing.digests import TRANSFERS
 from synod.datasets.content.reading.fileset import FileSet, manifest_directory
 from synod.datasets.content.storage import remote
-from synod.datasets.content.storage.drivers import is_chained
 from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.sources import Source, is_web
-from synod.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
+from synod.datasets.content.storage.sources import Source
+from synod.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
 from synod.metadata.objects.file_registry import lists_files
-from synod.metadata.storage.file_paths import parse_path, to_location
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -45,37 +42,9 @@ class StoredFile(NamedTuple):
     is_manifest: bool = False
 
 
-def path_in(root: str, uri: str) -> str | None:
-    """Return the decoded path of a URI in a root, without a final slash, or None if it lies outside."""
-    top, location = to_location(root), to_location(uri).removesuffix("/") + "/"
-    path = location.removeprefix(top).removesuffix("/")
-    return path if location.startswith(top) and ".." not in path.split("/") and "\0" not in path else None
-
-
 def uri_in(root: str, path: str) -> str:
     """Return the URI of a path in a root: the inverse of `path_in`."""
     return root + (quote(path) if root.startswith("file:") else path)
-
-
-def find_root(artifact: Artifact, roots: Iterable[str]) -> str | None:
-    """Return the root that holds an artifact's files: one of ``roots``, or any that Synod has written them to."""
-    for root in roots:
-        if path_in(root, artifact.uri):
-            return root
-    path = parse_path(artifact.uri) if artifact.type.startswith(RESERVED) and not is_web(artifact.uri) else None
-    if path is None or not re.match(r"/|\w+://", path.root) or is_chained(artifact.uri):
-        return None
-    return f"file://{quote(path.root)}" if path.root.startswith("/") else path.root
-
-
-def require_inside(root: str, file: Source) -> Source:
-    """Return a file that is named by its path in a root. Raises `UnsafeName` if it is really somewhere else."""
-    if file.path is None:
-        if is_chained(root) and "::" in file.uri.removeprefix(root):
-            raise UnsafeName(f"{file.uri} contains '::', which fsspec takes for a second location")
-    elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(native_path(to_location(root))), "")):
-        raise UnsafeName(f"a symbolic link leads from {file.path} out of {to_location(root)}")
-    return file
 
 
 def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[StoredFile]:

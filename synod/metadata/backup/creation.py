@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
+from replica.files.scratch_files import remove_abandoned
 from synod.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from synod.datasets.content.publishing.digests import Progress, ProgressMeter
 from synod.metadata.assets.stored_files import (
@@ -22,12 +23,9 @@ from synod.metadata.assets.stored_files import (
     list_stored_files,
     listing_location,
     map_in_threads,
-    path_in,
-    require_inside,
     stat,
 )
 from synod.metadata.backup.owners import (
-    ForeignFileFinder,
     Gap,
     Listing,
     Owner,
@@ -42,6 +40,7 @@ from synod.metadata.backup.trace_files import TraceFileSaver
 from synod.metadata.batching import map_concurrently
 from synod.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
 from synod.metadata.space.released import read_deleted
+from synod.metadata.storage.file_access import ForeignFileFinder, NamedFiles, StoreAccess, path_in, require_inside
 from synod.metadata.storage.file_paths import hash_path, is_pinned, parse_path
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.traces.store import open_traces
@@ -50,6 +49,9 @@ from synod.metadata.transfer.files import write_lines
 
 ENTRY_FILES_MAX: Final = 1000
 """A directory with more files takes several lines of the catalog."""
+
+ABANDONED_MS: Final = 86_400_000
+"""These backups take no lock, so only its age shows that an unfinished copy belongs to none that is running."""
 
 _CHANGE_FIELDS: Final = ("ETag", "etag", "mtime", "LastModified", "last_modified")
 
@@ -114,7 +116,9 @@ class SnapshotWriter:
         self._saves_foreign = False
         self._pinned: dict[str, Artifact] = {}
         """The copies of pinned versions, by URI."""
-        self._foreign = ForeignFileFinder(metadata, roots[1:])
+        self._foreign = ForeignFileFinder(
+            metadata.backend.db, StoreAccess(metadata.keys.prefix.decode(), roots[1:]), scan=True
+        )
         self._mismatched: dict[str, Artifact] = {}
         self._gaps: list[Gap] = []
         self._empty_models: list[str] = []
@@ -122,6 +126,8 @@ class SnapshotWriter:
     async def run(self, progress: Progress | None, scrub_bytes: int = SCRUB_BYTES) -> BackupReport:
         """Write the snapshot."""
         metadata, report, repository = self._metadata, self._report, self._repository
+        await asyncio.to_thread(remove_abandoned)
+        await asyncio.to_thread(repository.remove_unfinished_files, ABANDONED_MS)
         scrub = Scrub(repository, scrub_bytes)
         await asyncio.to_thread(scrub.begin, await asyncio.to_thread(self._read_last_snapshot))
         async with AsyncExitStack() as stack:
@@ -263,7 +269,10 @@ class SnapshotWriter:
         found = await map_in_threads(self._list, [artifact for artifact, _ in owners])
         listings = [(owner, files) for owner, files in zip(owners, found, strict=True) if files is not None]
         await self._drop_deleted([(run, files) for (run, _), files in listings if files and run.type == RUN_TYPE])
-        foreign = await self._foreign.find(listings, others)
+        foreign = await self._foreign.find(
+            [NamedFiles(artifact.uri, root, [file.source for file in files]) for (artifact, root), files in listings],
+            None if others is None else ([owner.artifact.uri for owner in batch.owners] async for batch in others),
+        )
         if self._saves_foreign or not foreign:
             return listings, foreign
         kept = []

@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from synod.datasets.content.errors import ContentError
 from synod.metadata.assets.file_tree import is_within
-from synod.metadata.assets.stored_files import StorageOptions, list_stored_files, path_in
+from synod.metadata.assets.stored_files import StorageOptions, list_stored_files
 from synod.metadata.backend import Backend
 from synod.metadata.model import FILE_TYPE, Artifact
 from synod.metadata.objects.file_registry import lists_files
+from synod.metadata.storage.file_access import path_in
 from synod.metadata.storage.file_paths import enclosing_paths, parse_path
 from synod.metadata.storage.keys import trailing_id
 

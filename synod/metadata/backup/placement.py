@@ -17,7 +17,7 @@ from synod.datasets.content.errors import ContentError
 from synod.datasets.content.manifest import MANIFEST
 from synod.datasets.content.storage.listing import check_name
 from synod.datasets.content.storage.sources import Source, default_location
-from synod.metadata.assets.stored_files import StorageOptions, find_root, hash_file, map_in_threads, path_in, uri_in
+from synod.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads, uri_in
 from synod.metadata.backup.occupancy import Occupancy
 from synod.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
 from synod.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
@@ -34,6 +34,7 @@ from synod.metadata.model import (
     Execution,
 )
 from synod.metadata.relocation import map_custom_uris
+from synod.metadata.storage.file_access import find_root, path_in
 from synod.metadata.storage.file_paths import (
     PINNED,
     STORES,

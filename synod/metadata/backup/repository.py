@@ -17,6 +17,7 @@ import time
 import zlib
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
@@ -33,7 +34,7 @@ from synod.datasets.content.storage.sources import Source, is_web
 from synod.metadata.arguments import as_text, path_to_text
 from synod.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from synod.metadata.errors import InvalidValue
-from synod.metadata.model import ProtectionRule
+from synod.metadata.model import ProtectionRule, now_ms
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.file_paths import to_location
 from synod.metadata.storage.file_storage import StoredDirectory
@@ -173,6 +174,16 @@ class Repository:
             else:
                 write_chunks(target.path, [content], fsync=False)
 
+    def touch(self, name: str) -> None:
+        """Create an empty file, or renew its time. In a directory, that needs no free space."""
+        target = self._top.child(name)
+        if target.path is None:
+            self.write_file(name, b"\n")
+            return
+        with write_errors(target.uri):
+            os.makedirs(os.path.dirname(target.path), exist_ok=True)
+            Path(target.path).touch()
+
     def read_file(self, name: str) -> bytes:
         """Read a file of `write_file`."""
         return _read(self._top.child(name))
@@ -299,8 +310,17 @@ class Repository:
     def remove_snapshots(self, names: Iterable[str], check: Callable[[], object]) -> None:
         """Remove snapshots durably, but not their blobs. ``check`` is called before each, and raises to stop."""
         self.directory("snapshots").remove([f"{name}.json" for name in names], check)
-        if (path := self._top.child("snapshots").path) is not None:
+        if (path := self._top.child("snapshots").path) is not None and os.path.isdir(path):
             flush_directory(path)
+
+    def remove_unfinished_files(self, age_ms: int) -> None:
+        """Remove the partial copies that killed backups have left in a directory, if they are at least this old."""
+        for directory in map(self.directory, ("blobs", "snapshots", "scrub")):
+            with suppress(OSError):  # the backup itself reports a location that cannot be written
+                files = directory.temporary_files()
+                directory.remove(
+                    [name for name in files if not age_ms or now_ms() - files[name].time_ms >= age_ms], lambda: None
+                )
 
     def remove_blobs_except(self, needed: Container[str], check: Callable[[], object]) -> int:
         """Remove all other blobs, and return their size. No backup may be running."""

@@ -15,7 +15,7 @@ from synod.datasets.content.errors import Changed, NoData
 from synod.datasets.content.publishing.digests import Progress, ProgressMeter
 from synod.datasets.content.storage.listing import check_name
 from synod.datasets.content.storage.sources import Source
-from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
+from synod.metadata.assets.stored_files import StorageOptions, map_in_threads
 from synod.metadata.backup.hidden_media import HiddenMediaRestorer
 from synod.metadata.backup.placement import Copy, FilePlacement
 from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
@@ -26,6 +26,7 @@ from synod.metadata.identifiers import is_external_run_id
 from synod.metadata.model import AnyObject, now_ms
 from synod.metadata.objects.file_registry import Release
 from synod.metadata.storage.codec import encode
+from synod.metadata.storage.file_access import require_inside
 from synod.metadata.storage.file_paths import is_pinned, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.store import AsyncMetadata

@@ -78,8 +78,7 @@ class Scrub:
     def begin(self, reused: Iterable[str]) -> None:
         """Choose among the blobs of the last snapshot. Raises `ContentError`."""
         repository, digests = self._repository, set(reused)
-        names = repository.directory(_MARKS).files()
-        self._marked = {f"sha256:{name}" for name in names if _MARK.fullmatch(name)}
+        self._marked = read_marks(repository)
         repository.suspects |= self._marked
         if not (self._bytes_max and digests):
             return
@@ -123,6 +122,11 @@ class Scrub:
         with suppress(ContentError):
             return bool(find_damaged(self._repository, [digest]))
         return True
+
+
+def read_marks(repository: Repository) -> set[str]:
+    """Return the blobs that are marked as damaged. Raises `ContentError`."""
+    return {f"sha256:{name}" for name in repository.directory(_MARKS).files() if _MARK.fullmatch(name)}
 
 
 def find_damaged(repository: Repository, digests: Iterable[str]) -> set[str]:

@@ -11,27 +11,25 @@ condemnation is a lock under the collector's lease.
 from __future__ import annotations
 
 import asyncio
-import os
-import posixpath
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from replica.access.teams import ROOT_PREFIX
 from replica.client import AsyncLease, Compare, Delete, KeyValue, Put, Unchanged
 from replica.client.errors import Compacted, SynodError
 from replica.files.atomic_files import TEMPORARY_PREFIX
 from replica.kv.operations import Transacted, Transaction, prefix_end
-from replica.system.platforms import native_path
 from synod.metadata.backend import Backend
 from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.model import Artifact
 from synod.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
+from synod.metadata.space.adoptions import Adoptions
 from synod.metadata.space.garbage import FileGroup, Garbage
 from synod.metadata.space.reports import Deletion, Progress, Reason, Size, ignore_progress
-from synod.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
+from synod.metadata.storage.file_access import StoreAccess, is_in_roots
+from synod.metadata.storage.file_paths import PARENTS, FilePath, parse_path
 from synod.metadata.storage.holds import ScopedLease
 from synod.metadata.storage.keys import LAYOUT_3, trailing_id
 from synod.metadata.storage.transaction import OPERATIONS_MAX
@@ -58,7 +56,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """The start of the grace period, if there is one."""
     unregistered: bool = False
     legacy: bool = False
-    adopt: tuple[str, ...] = ()
+    adopt: tuple[str, ...] | None = None
+    """The stores whose files count as this store's. None stands for its recorded adoptions, read if needed."""
     allows: Callable[[str], bool] | None = None
     """Says whether a location may be touched, for a server that acts on behalf of a client."""
 
@@ -92,6 +91,8 @@ class FileCollector:
     ) -> None:
         self._db, self._keys, self._registry = backend.db, backend.keys, backend.files
         self._policy, self._report, self._survey = policy, report, survey
+        self._access, self._adopted = StoreAccess(self._keys.prefix.decode()), set(policy.adopt or ())
+        self._adoptions = Adoptions(backend) if policy.adopt is None else None
         self._deleted: dict[bytes, dict[int, Release | None]] = {}
         for artifact in deleted:
             if reference := reference_of(artifact):
@@ -172,11 +173,13 @@ class FileCollector:
                 self._failed_roots.add(root)  # each failure may take a minute of retries
 
     async def _collect_in_root(self, group: FileGroup, garbage: list[Garbage], condemnation: KeyValue | None) -> None:
-        located = await asyncio.to_thread(self._locate, garbage)
+        located, identity = await asyncio.to_thread(self._locate, garbage), self._registry.identity
         if located is None:
             self._leave("unreachable", [0] * len(garbage))
             return
         directory, contents = located
+        if self._adoptions is not None and any((entry.store or identity.original) != identity.id for entry in garbage):
+            self._adopted |= await self._adoptions.read()
         due: list[FilePath] = []
         sizes: dict[str, int] = {}
         for entry, files in zip(garbage, contents, strict=True):
@@ -215,7 +218,11 @@ class FileCollector:
         for root in dict.fromkeys([path.root, *moved]):
             directory = StoredDirectory(root, path.directory, policy.storage_options)
             allowed = policy.allows is None or policy.allows(directory.location)
-            if not allowed or root in self._failed_roots or not (registered or _is_inside(directory, policy.roots)):
+            if (
+                not allowed
+                or root in self._failed_roots
+                or not (registered or is_in_roots(directory.location, policy.roots))
+            ):
                 continue
             if files := directory.files():
                 return directory, [
@@ -233,8 +240,9 @@ class FileCollector:
         """Return why garbage has to stay for now, if it does."""
         policy, identity, survey = self._policy, self._registry.identity, self._survey
         store = entry.store or identity.original
-        is_own = store == identity.id and not (entry.store and self._is_outside_team(location))
-        if not (is_own or store in policy.adopt):
+        # A writer can forge the registration that names a store. Files without one are removed only on request.
+        is_allowed = not entry.store or self._access.may_delete(location, self._adopted)
+        if not (is_allowed and (store == identity.id or store in self._adopted)):
             self._report.other_stores = sorted({*self._report.other_stores, store})
             return "foreign"
         recent = policy.before_ms is not None and entry.since_ms > policy.before_ms
@@ -247,14 +255,6 @@ class FileCollector:
             "pinned": self._pinned,
         }
         return next((reason for reason, applies in obstacles.items() if applies), None)
-
-    def _is_outside_team(self, location: str) -> bool:
-        """Return True if this is a team's store, and a location is not in one of its directories.
-
-        A member can write any record, and an administrator who collects the garbage can reach every team's files.
-        """
-        prefix = self._keys.prefix.decode()
-        return prefix.startswith(ROOT_PREFIX) and f"/{STORES}/{prefix_tag(prefix)}" not in posixpath.normpath(location)
 
     def _leave(self, reason: Reason, sizes: Iterable[int]) -> None:
         for size in sizes:
@@ -289,15 +289,6 @@ class FileCollector:
         held = Compare(condemnation, "mod", "=", condemned_at)
         for batch in batched(keys, DELETES_MAX):
             await self._db.execute(Transaction((held,), tuple(map(Delete, batch))))
-
-
-def _is_inside(directory: StoredDirectory, roots: tuple[str, ...]) -> bool:
-    """Return True if a directory lies in a root, and neither ``..`` nor a symbolic link leads out of it."""
-    location = directory.location
-    if not location.startswith(roots) or ".." in location.split("/"):
-        return False
-    local_roots = tuple(os.path.join(os.path.realpath(native_path(root)), "") for root in roots if root.startswith("/"))
-    return not location.startswith("/") or os.path.realpath(native_path(location)).startswith(local_roots)
 
 
 def _files_of(entry: Garbage, directory: StoredDirectory, files: Mapping[str, StoredFile]) -> dict[str, int]:

@@ -12,7 +12,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.access.teams import ROOT_PREFIX
 from replica.client.errors import StorageFull
 from synod.metadata.arguments import as_text, as_tuple
 from synod.metadata.assets.renaming import RETIRED
@@ -36,6 +35,7 @@ from synod.metadata.model import (
     now_ms,
 )
 from synod.metadata.objects.file_registry import path_of, reference_of
+from synod.metadata.space.adoptions import Adoptions
 from synod.metadata.space.checkpoints import Retention, select_pruned
 from synod.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
 from synod.metadata.space.deleter import default_policy, validate_retention
@@ -45,7 +45,8 @@ from synod.metadata.space.planner import Scope
 from synod.metadata.space.reports import Deletion, Progress, ignore_progress
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import reclaiming
-from synod.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path, prefix_tag
+from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path
 
 GRACE_S: Final = 7 * 86_400.0
 
@@ -80,6 +81,7 @@ class GarbageCollector:
         unregistered: bool = False,
         legacy: bool = False,
         adopt: str | Iterable[str] = (),
+        withdraw: str | Iterable[str] = (),
         artifacts: str | os.PathLike[str] | None = None,
         storage_options: Mapping[str, Any] | None = None,
         progress: Progress | None = None,
@@ -98,7 +100,8 @@ class GarbageCollector:
             legacy: also remove the files of deleted artifacts that an earlier release or an import put in the root.
                 Other stores with the same root may need them.
             adopt: ids of stores that no longer exist, such as the one that this store was restored from. Their files
-                count as this store's.
+                count as this store's. If a maintainer asks, that holds from now on.
+            withdraw: ids of adopted stores, whose files are to be left alone again.
             artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, the store's, or the local one.
             storage_options: passed to fsspec.
             progress: called on the event loop with the stage, its steps done, and its steps in all.
@@ -116,10 +119,11 @@ class GarbageCollector:
             before_ms=None if grace_s == 0 else _period_start_ms("the grace period", grace_s),
             unregistered=unregistered,
             legacy=legacy,
-            adopt=_store_ids(adopt),
         )
         expired_ms = None if keep_traces_s is None else _period_start_ms("the retention of traces", keep_traces_s)
         report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
+        adopted = await self._adopt(_store_ids(adopt, "adopt"), _store_ids(withdraw, "withdraw"), report)
+        policy = msgspec.structs.replace(policy, adopt=adopted)
         with reclaiming():
             await self._collect(policy, checkpoints, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
@@ -130,6 +134,15 @@ class GarbageCollector:
             with suppress(StorageFull):  # merging writes, and can wait for the compaction that frees the space
                 await self._backend.merger.merge_all()
         return report
+
+    async def _adopt(self, adopt: tuple[str, ...], withdraw: tuple[str, ...], report: Deletion) -> tuple[str, ...]:
+        """Change the store's adoptions, and return the stores whose files this collection treats as its own."""
+        if both := set(adopt) & set(withdraw):
+            raise InvalidValue(f"{min(both)} cannot be both adopted and withdrawn")
+        adoptions = Adoptions(self._backend)
+        report.adopted_once = await adoptions.change(adopt, withdraw, dry_run=report.dry_run)
+        report.adopted = sorted(await adoptions.read())
+        return (*report.adopted, *report.adopted_once)
 
     async def _collect(
         self, policy: Policy, checkpoints: Selector | None, report: Deletion, progress: Progress
@@ -183,16 +196,12 @@ class GarbageCollector:
         from synod.metadata.storage.file_storage import StoredDirectory
 
         prefix, before_ms = self._keys.prefix.decode(), now_ms() - ABANDONED_MS
-        own = [confined_directory(prefix).removesuffix("/")]
-        if store.startswith(prefix_tag(prefix)) and STORE_ID.fullmatch(store):
+        own, access = [confined_directory(prefix).removesuffix("/")], StoreAccess(prefix)
+        if access.owns_store(store):
             own.append(f"{STORES}/{store}")
         for root in policy.roots:
             # Unless a store is confined, MLflow's clients upload to a directory named after the experiment's id.
-            top = (
-                []
-                if prefix.startswith(ROOT_PREFIX)
-                else StoredDirectory(root, "", policy.storage_options).subdirectories()
-            )
+            top = [] if access.is_team else StoredDirectory(root, "", policy.storage_options).subdirectories()
             for name in (*own, *filter(str.isdigit, top)):
                 directory = StoredDirectory(root, name, policy.storage_options)
                 try:
@@ -270,7 +279,7 @@ class GarbageCollector:
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, _Upload]:
         """Return every upload in this store's directories of the roots, by its group."""
         uploads: dict[bytes, _Upload] = {}
-        for store in filter(None, (await self._backend.files.identity.read(), *policy.adopt)):
+        for store in filter(None, (await self._backend.files.identity.read(), *(policy.adopt or ()))):
             for root in policy.roots:
                 try:
                     uploads |= await asyncio.to_thread(_uploads_in, root, store, policy)
@@ -308,8 +317,8 @@ def _period_start_ms(what: str, period_s: object) -> int:
     return now_ms() - int(1000 * min(period_s, now_ms()))
 
 
-def _store_ids(adopt: str | Iterable[str]) -> tuple[str, ...]:
-    ids = (adopt,) if isinstance(adopt, str) else as_tuple(adopt, "the ids in adopt=")
+def _store_ids(given: str | Iterable[str], argument: str) -> tuple[str, ...]:
+    ids = (given,) if isinstance(given, str) else as_tuple(given, f"the ids in {argument}=")
     for store in ids:
         if not STORE_ID.fullmatch(as_text("a store id", store)):
             raise InvalidValue(f"{store!r} is not a store id; those name the directories in {STORES}/ of the root")

@@ -66,6 +66,10 @@ class Deletion(msgspec.Struct, kw_only=True):
     """Why files could not be listed or removed. The next garbage collection tries again."""
     forks: dict[int, str] = {}
     """The labels of the deleted runs' forks that stay, by id. Each keeps a copy of the beginning that it shared."""
+    adopted: list[str] = []
+    """Of a garbage collection: the ids of the stores whose files this store has adopted."""
+    adopted_once: dict[str, str] = {}
+    """Those that were adopted only for this collection, each with the reason."""
 
 
 class ObjectUsage(msgspec.Struct, kw_only=True):
@@ -131,6 +135,10 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
     for reason, size in report.files_left.items():
         stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
         yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
+    for store in report.adopted:
+        yield f"the files of the store {store} are adopted; synod md gc --withdraw ID ends that"
+    for store, why in report.adopted_once.items():
+        yield f"the files of the store {store} are adopted only this time: {why}"
     if not (report.deleted or report.purged or report.traces or report.files.count or report.files_left):
         yield "nothing to remove"
 

@@ -11,6 +11,7 @@ from typing import Final
 from synod.datasets.content.errors import UnsafeName
 from synod.metadata.batching import IN_FLIGHT, map_concurrently
 from synod.metadata.model import now_ms
+from synod.metadata.space.adoptions import Adoptions
 from synod.metadata.space.reports import Deletion, Reason, Size
 from synod.metadata.storage.database import reclaiming
 from synod.metadata.storage.file_storage import StoredDirectory
@@ -41,7 +42,7 @@ class TraceDeleter:
 
     Args:
         removable: tests whether files may be removed from a location. With None, all are left to gc.
-        adopt: the ids of other stores whose files count as this store's.
+        adopt: the ids of other stores whose files count as this store's; by default those that it has adopted.
     """
 
     def __init__(
@@ -50,7 +51,7 @@ class TraceDeleter:
         report: Deletion,
         *,
         removable: Callable[[str], bool] | None = bool,
-        adopt: Collection[str] = (),
+        adopt: Collection[str] | None = None,
     ) -> None:
         self._traces, self._db, self._files = traces, traces.backend.db, traces.files
         self._report, self._removable, self._adopt = report, removable, adopt
@@ -81,7 +82,8 @@ class TraceDeleter:
         self._report.traces += len(records)
         if not records or self._removable is None:
             return
-        own, pinned = await self._own_stores(), await self._traces.is_pinned()
+        stores = {record.store for record in records} | {batch.store for record in records for batch in record.batches}
+        own, pinned = await self._own_stores(stores), await self._traces.is_pinned()
         paths: list[tuple[str, str]] = []
         for record in records:
             with suppress(UnsafeName):
@@ -160,8 +162,12 @@ class TraceDeleter:
 
         return None if await self._traces.update(selected.info.trace_id, drop) else deleted
 
-    async def _own_stores(self) -> set[str]:
-        return {await self._traces.backend.files.identity.read(), *self._adopt} - {""}
+    async def _own_stores(self, named: Collection[str] = ()) -> set[str]:
+        """Return this store's id and the adopted ones. The latter are read only if ``named`` has another id."""
+        store = await self._traces.backend.files.identity.read()
+        if self._adopt is None and set(named) - {store, ""}:
+            self._adopt = await Adoptions(self._traces.backend).read()
+        return {store, *(self._adopt or ())} - {""}
 
     def _is_mounted(self, store: str) -> bool:
         with suppress(UnsafeName):

@@ -11,6 +11,7 @@ replicas let them read, and only maintainers write.
 | ``n/MODEL NUMBER`` | that id |
 | ``c/COPY`` | `CopyRecord`: the state of a directory in `pinned_directory`. Its name begins with its job's |
 | ``l/JOB/LEASE`` | the queue of the lock of a `CopyJob` |
+| ``adopted/STORE/ID`` | empty; see `synod.metadata.space.adoptions` |
 """
 
 from __future__ import annotations
@@ -214,6 +215,9 @@ class PinKeys:
         self.versions = self.prefix + b"v/"
         self.numbers = self.prefix + b"n/"
         self.copies = self.prefix + b"c/"
+
+    def adoption(self, store: str, adopted: str) -> bytes:
+        return self.prefix + f"adopted/{store}/{adopted}".encode()
 
     def pins_of(self, model: str) -> bytes:
         return self.pins + encode_text(model) + b"\x00"

@@ -86,9 +86,14 @@ class FileCopier:
         is_uploaded = current == self._mark.fingerprint
         if is_uploaded and self._mark.is_adapted:
             return None
+        problems, failures, hashes = report.problems, len(report.failed), set[str]()
+        allowed, refusals = self._source.allowed_part(files)
+        report.failed += [f"{self._destination.label}: {refusal}" for refusal in refusals]
+        if allowed is None:
+            return None
+        files = allowed
         if is_uploaded and self._destination.imported is None and not _needs_adapting(self._source.file_names(files)):
             return str(FilesMark(current, is_adapted=True, model_files=()))
-        problems, failures, hashes = report.problems, len(report.failed), set[str]()
         with self._source.downloaded(files) as scratch:
             directory = Path(scratch)
             names = [path.relative_to(directory).as_posix() for path in directory.rglob("*") if path.is_file()]

@@ -41,7 +41,13 @@ class ExportStopped(Exception):
 
 
 def export_to_mlflow(
-    metadata: Metadata, url: str, *, at: int | None, artifacts: str | None, progress: Progress
+    metadata: Metadata,
+    url: str,
+    *,
+    at: int | None,
+    artifacts: str | None,
+    progress: Progress,
+    include: Sequence[str] = (),
 ) -> ExportReport:
     """Copy a store to the tracking server at a URL. Raises `ExportStopped`, and the store's errors."""
     report = ExportReport()
@@ -51,7 +57,7 @@ def export_to_mlflow(
         with suppress(SynodError):  # a reader gets no hold, and repeats the export if its revision is compacted
             stack.enter_context(metadata.store.lease(HOLD_TTL_S, lease=new_hold_id()))
         try:
-            _copy_all(SourceStore(metadata, at, artifacts), TargetServer(url, report), progress)
+            _copy_all(SourceStore(metadata, at, artifacts, include), TargetServer(url, report), progress)
         except SynodError:
             raise
         except (MlflowException, OSError) as error:
@@ -67,10 +73,10 @@ def _copy_all(source: SourceStore, target: TargetServer, progress: Progress) -> 
     def copy_each(stage: str, items: Sequence[T], copy: Callable[[T], None]) -> None:
         for done, item in enumerate(items):
             progress(stage, done, len(items))
-            with target.skipping(
-                item.label if isinstance(item, Object) else f"the model {item.name!r}", is_failure=True
-            ):
+            label = item.label if isinstance(item, Object) else f"the model {item.name!r}"
+            with target.skipping(label, is_failure=True):
                 copy(item)
+            target.report.failed += [f"{label}: {refusal}" for refusal in source.take_refusals()]
         progress(stage, len(items), len(items))
 
     # Each copier lists what the server has, so one that lacks a part of the API fails before anything is written.

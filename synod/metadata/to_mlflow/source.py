@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import NamedTuple, TypeAlias, TypeVar
 
 from replica.client import AsyncStore
+from replica.files.scratch_files import scratch_directory
+from synod.datasets.content.storage.sources import Source
 from synod.metadata.assets.models import is_registered
 from synod.metadata.assets.stored_files import list_stored_files
 from synod.metadata.attempts.records import read_attempts
@@ -35,10 +35,13 @@ from synod.metadata.model import (
     Point,
     is_deleted,
 )
+from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.id_scan import distinct_ids
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.sync import Metadata
+from synod.metadata.to_mlflow.allowed_files import AddressRefused, AllowedFiles
 from synod.metadata.to_mlflow.imports import ImportReader
 from synod.metadata.to_mlflow.limits import fingerprint
 from synod.metadata.tracking.artifacts.files import fetch_files
@@ -78,10 +81,13 @@ def fingerprint_files(files: Files) -> str:
 
 
 class SourceStore:
-    """Reads what an export copies."""
+    """Reads what an export copies. ``include`` are further directories whose files may be exported."""
 
-    def __init__(self, metadata: Metadata, at: int | None, artifacts: str | None) -> None:
+    def __init__(self, metadata: Metadata, at: int | None, artifacts: str | None, include: Sequence[str] = ()) -> None:
         self.metadata = metadata
+        self._allowed: AllowedFiles | None = None
+        """None without authentication: every writer can then read what the exporter can."""
+        self._refusals: list[str] = []
         self._holders: dict[str, int] = {}
         """The logged models of the inventory, by URI."""
 
@@ -96,6 +102,10 @@ class SourceStore:
                 ImportReader(inner.backend, self.revision),
             )
             self._trees = TreeSelector(inner, self.revision, root, self._options)
+            if (await store.auth.whoami()).required:
+                included = [root_uri(location) for location in include]
+                self._allowed = AllowedFiles(inner.backend.db, RootAccess(root, self._options), included)
+                self._trees.may_list = self._may_list
 
         metadata.store.call(open_store)
 
@@ -209,6 +219,29 @@ class SourceStore:
             return self._call(lambda: self._trees.of_run(obj, "."))
         return None
 
+    def take_refusals(self) -> list[str]:
+        """Return why `files_of` has left out directories since the last call."""
+        refusals, self._refusals = self._refusals, []
+        return refusals
+
+    async def _may_list(self, directory: Source) -> bool:
+        assert self._allowed is not None
+        try:
+            await self._allowed.require_directory(directory)
+        except AddressRefused as error:
+            self._refusals.append(str(error))
+            return False
+        return True
+
+    def allowed_part(self, files: Files) -> tuple[Files | None, list[str]]:
+        """Return those of some files that the store may read, and why it may not read others. Raises `ContentError`."""
+        if (allowed := self._allowed) is None:
+            return files, []
+        if isinstance(files, Artifact):
+            return self._call(lambda: allowed.check_artifact(files)), []
+        selection, problems = self._call(lambda: allowed.check_selection(files))
+        return selection if selection.logged or selection.unrecorded else None, problems
+
     def file_names(self, files: Files) -> list[str]:
         """Return the paths of files without downloading them. Raises `ContentError`."""
         if isinstance(files, Artifact):
@@ -218,6 +251,6 @@ class SourceStore:
     @contextmanager
     def downloaded(self, files: Files) -> Iterator[str]:
         """Yield a temporary directory with verified copies of files. Raises `ContentError`."""
-        with tempfile.TemporaryDirectory(prefix="synod-export-") as scratch:
-            fetch_files(files, Path(scratch), self._options)
-            yield scratch
+        with scratch_directory(prefix="synod-export-") as scratch:
+            fetch_files(files, scratch, self._options)
+            yield str(scratch)

@@ -28,7 +28,8 @@ from synod.datasets.content.storage.remote import write_bytes
 from synod.datasets.content.storage.sources import Source
 from synod.metadata.errors import InvalidValue
 from synod.metadata.storage.addresses import root_uri
-from synod.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location
+from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.file_paths import STORES, hash_path, to_location
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.traces.model import Span, SpanBatch, TraceRecord
 
@@ -74,11 +75,11 @@ class TraceFiles:
         self.roots = list(dict.fromkeys(map(root_uri, roots)))
         self._sources = [Source(root, storage_options) for root in self.roots]
         self.is_local = all(source.path is not None for source in self._sources)
-        self._tag, self._options = prefix_tag(prefix), storage_options
+        self._access, self._options = StoreAccess(prefix), storage_options
 
     def directory(self, store: str) -> str:
         """Return the path of all trace files of a store. Raises `UnsafeName`."""
-        if not STORE_ID.fullmatch(store) or not store.startswith(self._tag):
+        if not self._access.owns_store(store):
             raise UnsafeName(f"a trace names the directory of another store, {store[:80]!r}")
         return f"{STORES}/{store}/traces"
 

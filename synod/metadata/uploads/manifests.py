@@ -24,12 +24,13 @@ from synod.datasets.content.publishing.file_store import store_manifest
 from synod.datasets.content.storage.listing import check_name, list_files
 from synod.datasets.content.storage.sources import Source
 from synod.metadata.assets.file_tree import is_within, overlap, relative_name
-from synod.metadata.assets.stored_files import require_inside, stat
+from synod.metadata.assets.stored_files import stat
 from synod.metadata.backend import Backend
 from synod.metadata.errors import WrongState, pinned_version
 from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, Artifact, now_ms
 from synod.metadata.objects.file_registry import Content, Registration, Release, path_of
 from synod.metadata.storage.codec import decode_object, decode_type, encode
+from synod.metadata.storage.file_access import require_inside
 from synod.metadata.storage.file_paths import FilePath, parse_path
 from synod.metadata.storage.keys import LAYOUT_3, trailing_id, type_prefix
 from synod.metadata.storage.transaction import TransactionBuilder

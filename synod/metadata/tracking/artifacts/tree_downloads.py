@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
@@ -63,6 +63,8 @@ class TreeSelector:
     """Selects from the trees of runs at a revision, given the artifact root and the options that reach it."""
 
     def __init__(self, metadata: BackendOwner, revision: int, root: str, options: Mapping[str, Any] | None) -> None:
+        self.may_list: Callable[[Source], Awaitable[bool]] | None = None
+        """Says whether a run's directory is searched for files, if the caller acts for the store and not for itself."""
         self._metadata, self._backend, self._revision = metadata, metadata.backend, revision
         self._root, self._options = root, options
 
@@ -134,6 +136,8 @@ class TreeSelector:
     async def _list_unrecorded(self, directory: Source, path: str, files: Container[str]) -> dict[str, Source]:
         from synod.datasets.content.errors import AccessDenied
 
+        if self.may_list is not None and not await self.may_list(directory):
+            return {}
         try:
             names = await asyncio.to_thread(_list_names, directory, path)
         except AccessDenied:

@@ -110,6 +110,32 @@ async def test_a_copy_of_a_store_has_a_new_id_until_it_adopts_the_old(root, tmp_
     assert contents(root) == []
 
 
+async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(root, tmp_path):
+    async with connect_async(f"file:{tmp_path}/original") as store:
+        runs = [await train(original := AsyncMetadata(store)) for _ in range(4)]
+        original_id = (await original.usage()).store
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    async with connect_async(f"file:{tmp_path}/copy") as store:
+        copy = AsyncMetadata(store)
+        assert list((await copy.gc(adopt=original_id, dry_run=True)).adopted_once) == [original_id]
+        assert left(await copy.delete(runs[0].id)) == {"foreign": 2}
+        assert (await copy.gc(grace_s=0, adopt=original_id)).files.count == 2
+        assert (await copy.gc(withdraw=original_id, dry_run=True)).adopted == []
+    shutil.copytree(tmp_path / "copy", tmp_path / "third")
+    async with connect_async(f"file:{tmp_path}/third") as store:
+        third = AsyncMetadata(store)
+        assert (left(await third.delete(runs[1].id)), (await third.gc(grace_s=0)).adopted) == ({"foreign": 2}, [])
+    async with connect_async(f"file:{tmp_path}/copy") as store:
+        copy = AsyncMetadata(store)
+        assert (await copy.delete(runs[1].id)).files.count == 2
+        await copy.delete(runs[2].id, remove_files=False)
+        report = await copy.gc(grace_s=0)
+        assert (report.files.count, report.adopted) == (2, [original_id])
+        assert (await copy.gc(withdraw=original_id)).adopted == []
+        assert left(await copy.delete(runs[3].id)) == {"foreign": 2}
+    assert contents(root) == [b"plot", b"weights"]
+
+
 async def test_an_unregistered_upload_needs_its_flag_and_a_run_that_is_not_live(md, root):
     await train(md)
     async with md.execution("synod.run") as run:

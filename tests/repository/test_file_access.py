@@ -1,0 +1,97 @@
+"""No code of the store opens an address from a record unless it asks `storage.file_access`, or has a reason."""
+
+import ast
+from pathlib import Path
+
+SYNOD = Path(__file__).resolve().parents[2] / "synod"
+PACKAGES = ("metadata", "console", "complete_backup", "cli/md")
+
+OPENERS = {
+    *("Source", "StoredDirectory", "FileSet", "Data", "source_of", "read_files", "read_manifest", "url_to_fs"),
+    *("list_stored_files", "verify_files", "fetch_files", "list_selection", "with_digests", "download", "describe"),
+}
+"""The functions and classes through which an address becomes a file."""
+
+ASK = {
+    "complete_backup/files": {"require_inside"},
+    "console/artifacts/scope": {"may_read", "ForeignFileFinder"},
+    "console/mlflow/version_files": {"allows_sharing"},
+    "metadata/assets/pinned_files": {"is_own_upload", "is_foreign", "may_read_known", "require_inside"},
+    "metadata/backup/creation": {"ForeignFileFinder", "require_inside"},
+    "metadata/backup/placement": {"find_root"},
+    "metadata/backup/restoration": {"require_inside"},
+    "metadata/file_check": {"find_root"},
+    "metadata/space/collector": {"may_delete", "is_in_roots"},
+    "metadata/space/gc": {"owns_store"},
+    "metadata/to_mlflow/allowed_files": {"may_read", "may_read_known", "ForeignFileFinder"},
+    "metadata/to_mlflow/source": {"check_artifact", "check_selection", "require_directory"},
+    "metadata/traces/files": {"owns_store"},
+    "metadata/uploads/manifests": {"require_inside"},
+}
+"""The modules that act for a store, and the rules that each must call, directly or through one of the others."""
+
+EXEMPT = {
+    "It is one of the openers, or the rules.": {
+        *("metadata/assets/stored_files", "metadata/storage/file_access", "metadata/storage/file_storage"),
+        *("metadata/tracking/artifacts/files", "metadata/tracking/artifacts/tree_downloads"),
+    },
+    "The files go only to the caller, who reads them with its own rights.": {
+        *("cli/md/tracking", "metadata/assets/contents", "metadata/fluent", "metadata/logged_run"),
+        "metadata/tracking/capture/logs",
+    },
+    "The caller has named the address, and no record has.": {
+        *("complete_backup/visibility", "metadata/backup/repository", "metadata/storage/artifact_root"),
+        *("metadata/tracking/artifacts/file_copies", "metadata/transfer/mlflow/artifacts"),
+    },
+    "The path follows from the store's key prefix, or comes from `TraceFiles`.": {
+        *("metadata/backup/trace_files", "metadata/space/pinned_copies", "metadata/teams/files"),
+    },
+    "It only measures or compares files, and passes on no content.": {
+        *("metadata/backup/occupancy", "metadata/relocation", "metadata/space/usage"),
+        *("console/artifacts/pinned", "console/mlflow/version_downloads"),
+    },
+    "A console serves a path of its root to the caller, within `ArtifactScope` or `DataRoots`.": {
+        *("console/artifacts/file_api", "console/artifacts/root", "console/mlflow/uploads", "console/pages/data"),
+        *("console/artifacts/data_roots", "console/tables/data_previews"),
+    },
+}
+
+
+def read_calls(path):
+    """Return the openers that a module calls or passes on, and the names of everything that it calls."""
+    tree = ast.parse(path.read_text())
+    imported = {
+        alias.asname or alias.name: alias.name
+        for node in ast.walk(tree)
+        if isinstance(node, ast.ImportFrom) and node.module.startswith(("synod.datasets", "synod.metadata"))
+        for alias in node.names
+    }
+    used = [each for node in ast.walk(tree) if isinstance(node, ast.Call) for each in (node.func, *node.args)]
+    names = {imported[node.id] for node in used if isinstance(node, ast.Name) and node.id in imported}
+    methods = {node.attr for node in used if isinstance(node, ast.Attribute)}
+    return (names | (methods & {"url_to_fs"})) & OPENERS, names | methods
+
+
+def test_every_path_to_a_users_address_asks_the_rules_or_has_a_reason():
+    modules = {
+        path.relative_to(SYNOD).with_suffix("").as_posix(): read_calls(path)
+        for package in PACKAGES
+        for path in (SYNOD / package).rglob("*.py")
+    }
+    exempt = set().union(*EXEMPT.values())
+    assert {name for name, (openers, _) in modules.items() if openers} - ASK.keys() - exempt == set()
+    assert {name: missing for name, rules in ASK.items() if (missing := rules - modules[name][1])} == {}
+    assert exempt <= modules.keys()
+
+
+def test_no_other_module_derives_whose_a_directory_is():
+    """The others that use a prefix's tag only name new directories, or confine a console's caller."""
+    users = {
+        path.relative_to(SYNOD).with_suffix("").as_posix()
+        for path in SYNOD.rglob("*.py")
+        if "prefix_tag(" in path.read_text()
+    }
+    assert users == {
+        *("metadata/storage/file_access", "metadata/storage/file_paths", "metadata/storage/identity"),
+        *("metadata/tracking/artifacts/files", "metadata/teams/files", "console/artifacts/scope"),
+    }
