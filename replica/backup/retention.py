@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from replica.files.file_locks import lock_if_supported
+from replica.files.scratch_files import remove_abandoned
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader
 
 _NAME: Final = re.compile(r"synod-\d{8}T\d{6}\.\d{6}Z\.backup")
@@ -26,6 +27,7 @@ def next_backup(directory: Path) -> Iterator[Path]:
             for partial in directory.glob(".*.partial"):
                 if _NAME.fullmatch(partial.stem[1:]):
                     partial.unlink()
+            remove_abandoned(directory)
             yield directory / f"synod-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%f}Z.backup"
     except BlockingIOError:
         raise BackupError(f"{directory}: another backup is being written there; none was made") from None
@@ -42,11 +44,24 @@ def prune(newest: Path, keep: int) -> list[Path]:
     with BackupReader(newest) as reader:
         footer = reader.verify()
     only_empty = reader.header.per_key and not footer.keys  # no revision shows whether the data was lost
-    names = sorted(path for path in newest.parent.iterdir() if _NAME.fullmatch(path.name) and path != newest)
+    names = [path for path in list_backups(newest.parent) if path != newest]
     surplus = [path for path in reversed(names) if _precedes(path, reader.header, only_empty=only_empty)][keep - 1 :]
     for path in surplus:
         path.unlink()
     return surplus
+
+
+def prune_directory(directory: Path, keep: int) -> list[Path]:
+    """Like `prune`, from the newest backup in a directory. It needs no free space. Raises `BackupError`."""
+    if not list_backups(directory):
+        raise BackupError(f"{directory}: has no backups of `synod backup --keep`; nothing was removed")
+    with next_backup(directory):
+        return prune(list_backups(directory)[-1], keep)
+
+
+def list_backups(directory: Path) -> list[Path]:
+    """Return the scheduled backups in a directory, oldest first."""
+    return sorted(path for path in directory.glob("synod-*.backup") if _NAME.fullmatch(path.name))
 
 
 def _precedes(path: Path, newest: BackupHeader, *, only_empty: bool) -> bool:

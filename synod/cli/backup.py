@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.files.scratch_files import scratch_file
+from replica.files.scratch_files import remove_abandoned, scratch_file
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
-from synod.cli.complete_backup import back_up_all, scrub_option
+from synod.cli.complete_backup import back_up_all, is_out_of_space, prune_all, scrub_option
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from synod.cli.local_store import require_local_store, with_local_default
@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--keep", type=click.IntRange(min=1), metavar="N", help="FILE is a directory: add a backup, and keep the last N."
+)
+@click.option(
+    "--prune", "only_prune", is_flag=True, help="With --keep: only remove old backups, also on a full volume."
 )
 @click.option(
     "--artifacts", metavar="DIRECTORY|URL", help="With --all: the artifact root.  [default: that of each store]"
@@ -71,6 +74,7 @@ def backup(
     repair: bool = False,
     allow_missing_external: bool = False,
     scrub_mib: int | None = None,
+    only_prune: bool = False,
     **connection: Any,
 ) -> None:
     """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
@@ -83,6 +87,9 @@ def backup(
     every metadata store. Only what it lacks is copied. A file that cannot be saved gives exit status 1. This is
     the usual way to back up a cluster that holds metadata.
     """
+    if only_prune:
+        _prune(file, keep, complete=complete, as_json=as_json)
+        return
     if complete and (file == "-" or verify or revision):
         raise click.UsageError("--all excludes -, --revision and --verify; see `synod restore --rehearse`")
     if not complete and any((artifacts, include, repair, allow_missing_external, "://" in file)):
@@ -109,6 +116,31 @@ def backup(
     options: dict[str, Any] = {"keep": keep, "artifacts": artifacts, "include": include, "repair": repair}
     options |= {"allow_missing_external": allow_missing_external, "scrub_mib": scrub_mib}
     back_up_all(file, write, connection if is_served else None, as_json=as_json, **options)
+
+
+def _prune(location: str, keep: int | None, *, complete: bool, as_json: bool) -> None:
+    """Prune the backup files in a directory or, with ``complete`` or if there are none, its complete backups."""
+    from replica.backup.retention import list_backups, prune_directory
+    from replica.storage.snapshots.backup import BackupError
+
+    given = click.get_current_context().params
+    if not keep or any(given[name] for name in ("verify", "revision", "repair")):
+        raise click.UsageError("--prune needs --keep N, and excludes --verify, --revision and --repair")
+    if complete or "://" in location or not list_backups(Path(location)):
+        prune_all(location, keep, as_json=as_json)
+        return
+    try:
+        removed = prune_directory(Path(location), keep)
+    except BackupError as error:
+        raise click.ClickException(str(error)) from None
+    if as_json:
+        click.echo(json_text({"removed": list(map(str, removed))}))
+    else:
+        click.echo(
+            "\n".join(
+                [*(printable(f"removed {path}") for path in removed), f"pruned {counted(len(removed), 'backup')}"]
+            )
+        )
 
 
 def _check_file(file: str, keep: int | None, *, verify: bool) -> None:
@@ -150,7 +182,8 @@ def _back_up_keys(
             else:
                 summary = write(sys.stdout.buffer if piped else path)
     except BackupError as error:
-        raise click.ClickException(str(error)) from None
+        advice = "; `synod backup DIRECTORY --prune --keep N` frees space" if keep and is_out_of_space(error) else ""
+        raise click.ClickException(f"{error}{advice}") from None
     _print_summary(None if piped else path, summary, as_json=as_json, err=piped and not verify)
 
 
@@ -162,6 +195,7 @@ def backup_input(file: str, scratch: Path | None = None) -> Iterator[Path]:
         return
     with ExitStack() as resources:
         try:
+            remove_abandoned(scratch)
             copy = resources.enter_context(scratch_file(prefix=".synod-input-", directory=scratch))
             shutil.copyfileobj(resources.enter_context(click.open_file(file, "rb")), copy)
             copy.flush()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -20,7 +21,11 @@ from synod.cli.local_store import require_local_store
 
 if TYPE_CHECKING:
     from replica.backup.summary import BackupSummary
-    from synod.complete_backup.creation import CompleteReport
+    from replica.client import Store
+    from synod.complete_backup.creation import CompleteBackup, CompleteReport
+    from synod.complete_backup.pruning import PruneReport
+    from synod.complete_backup.snapshots import CompleteBackups
+    from synod.datasets.content.publishing.digests import Progress
     from synod.metadata.backup.repository import Repository
     from synod.metadata.backup.scrubbing import ScrubReport
 
@@ -59,16 +64,16 @@ def back_up_all(
     from synod.complete_backup.snapshots import CompleteBackups
     from synod.metadata.backup.scrubbing import SCRUB_BYTES
     from synod.metadata.storage.addresses import process_root
-    from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(as_json=as_json), process_root(artifacts), ExitStack() as stack:
         backups, store = CompleteBackups(destination), None
         if connection is not None:
             require_local_store(connection["endpoints"])
             store = stack.enter_context(open_store(**connection))
-        with progress_bar("backing up") as progress:
-            backup = CompleteBackup(
-                backups,
+
+        def new_backup(progress: Progress) -> CompleteBackup:
+            return CompleteBackup(
+                CompleteBackups(destination),  # with no memory of what a failed backup has written
                 artifacts=artifacts,
                 include=include,
                 verify=repair,
@@ -76,7 +81,8 @@ def back_up_all(
                 progress=progress,
                 scrub_bytes=SCRUB_BYTES if scrub_mib is None else scrub_mib << 20,
             )
-            report = backup.run(partial(write_keys, record=False), store)
+
+        report = _run_backup(new_backup, partial(write_keys, record=False), store, backups, keep)
         if store is not None and not (report.problems or report.possibly_behind):
             record_backup(store)
         if store is not None:
@@ -92,12 +98,78 @@ def back_up_all(
         pruned = prune(backups, report.snapshot, keep) if keep else None
     if as_json:
         click.echo(json_text(msgspec.to_builtins(report) | {"pruned": msgspec.to_builtins(pruned)}))
-    elif pruned is not None and pruned.postponed:
-        click.echo("pruned nothing: another backup or pruning is running there")
     elif pruned is not None:
-        click.echo(f"pruned {counted(len(pruned.snapshots), 'snapshot')}, {pruned.freed_bytes:,} bytes")
-        _echo(f"kept {name}: it has the last copy of files that are now unreachable" for name in pruned.last_copies)
+        _print_pruning(pruned)
     sys.exit(FAILED if report.problems else 0)
+
+
+def _run_backup(
+    new_backup: Callable[[Progress], CompleteBackup],
+    write_keys: Callable[..., BackupSummary],
+    store: Store | None,
+    backups: CompleteBackups,
+    keep: int | None,
+) -> CompleteReport:
+    """Run a backup. If its volume is full and pruning to ``keep`` frees space, run a second one."""
+    from synod.complete_backup.pruning import make_space
+    from synod.metadata.backup.repository import BackupError
+    from synod.metadata.tracking.artifacts.progress import progress_bar
+
+    may_retry = True
+    while True:
+        with progress_bar("backing up") as progress:
+            backup = new_backup(progress)
+            try:
+                return backup.run(write_keys, store)
+            except OSError as error:
+                if not is_out_of_space(error):
+                    raise
+                failure = BackupError(
+                    f"no backup was made: {error}. If the backup's volume is full, "
+                    "`synod backup LOCATION --prune --keep N` frees space without a new backup"
+                )
+            if not (keep and may_retry and backup.summary):
+                raise failure
+            pruned, may_retry = make_space(backups, backup.summary, keep), False
+            if pruned.snapshots or pruned.freed_bytes > backup.written_bytes:
+                snapshots = counted(len(pruned.snapshots), "snapshot")
+                click.echo(f"The volume is full: pruned {snapshots}, {pruned.freed_bytes:,} bytes", err=True)
+            else:
+                raise failure
+
+
+def is_out_of_space(error: BaseException | None) -> bool:
+    """Return True if an error, or one that it has replaced, is that of a full volume or quota."""
+    while error is not None and getattr(error, "errno", None) not in {errno.ENOSPC, errno.EDQUOT}:
+        error = error.__cause__ or error.__context__
+    return error is not None
+
+
+def prune_all(destination: str, keep: int, *, as_json: bool) -> None:
+    """Prune the complete backups at a location, without a new one."""
+    import msgspec
+
+    from synod.complete_backup.pruning import prune
+    from synod.complete_backup.snapshots import CompleteBackups
+
+    with _backup_errors(as_json=as_json):
+        backups = CompleteBackups(destination)
+        if not (backups.names() or backups.repository.blob_sizes()):
+            backups.choose(None)  # raises, and names the location
+        pruned = prune(backups, None, keep)
+    if as_json:
+        click.echo(json_text({"pruned": msgspec.to_builtins(pruned)}))
+    else:
+        _print_pruning(pruned)
+    sys.exit(FAILED if pruned.postponed else 0)
+
+
+def _print_pruning(pruned: PruneReport) -> None:
+    if pruned.postponed:
+        click.echo("pruned nothing: another backup or pruning is running there")
+        return
+    click.echo(f"pruned {counted(len(pruned.snapshots), 'snapshot')}, {pruned.freed_bytes:,} bytes")
+    _echo(f"kept {name}: it has the last copy of files that are now unreachable" for name in pruned.last_copies)
 
 
 def _print_backup(report: CompleteReport) -> None:
@@ -155,15 +227,14 @@ def list_snapshots(source: str) -> None:
 @contextmanager
 def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator[Path]:
     """Yield the keys of a complete backup as a temporary file in ``scratch``, and afterwards point to its files."""
-    import tempfile
-
+    from replica.files.scratch_files import scratch_directory
     from synod.complete_backup.snapshots import CompleteBackups
 
     with ExitStack() as stack:
         with _backup_errors():
             backups = CompleteBackups(source)
             complete = backups.read(name := backups.choose(snapshot))
-            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix=".synod-input-", dir=scratch))
+            directory = stack.enter_context(scratch_directory(prefix=".synod-input-", directory=scratch))
             backups.write_keys(complete, file := Path(directory, name))
         click.echo(printable(f"snapshot {name}: it lacks what was written after {complete.header.created}"), err=True)
         yield file

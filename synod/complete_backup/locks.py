@@ -3,18 +3,23 @@
 A process writes ``locks/KIND-TOKEN`` and then lists the others, so of two that overlap, at least one sees the other.
 Pruning gives up if it sees any; a backup waits while it sees pruning. The holder rewrites its file periodically, and
 one that is `STALE_S` older than the observer's own is of a dead process. Both times come from the storage's clock.
+
+The file needs no content, so pruning can write it on a full volume. Its token begins with the holder's kernel and
+process id. A repeat on the same machine thus sees at once that the holder was killed, and need not wait.
 """
 
 from __future__ import annotations
 
+import hashlib
+import os
 import re
 import secrets
-import socket
 import threading
 from contextlib import suppress
-from time import sleep, time
+from time import sleep
 from typing import Final, Literal, Self
 
+from replica.ownership.process import current_kernel
 from replica.system.platforms import now
 from synod.datasets.content.errors import ContentError
 from synod.metadata.backup.repository import BackupError, Repository
@@ -31,7 +36,7 @@ class RepositoryLock:
 
     def __init__(self, repository: Repository, kind: Literal["backup", "prune"]) -> None:
         self._repository, self._directory = repository, repository.directory("locks")
-        self._name = f"{kind}-{secrets.token_hex(16)}"
+        self._name = f"{kind}-{_process_space() or secrets.token_hex(6)}{os.getpid():08x}{secrets.token_hex(6)}"
         self._written_at = 0.0
         self._released = threading.Event()
         self._refresher = threading.Thread(target=self._refresh, name="synod-backup-lock", daemon=True)
@@ -53,7 +58,7 @@ class RepositoryLock:
         files = {name: file for name, file in self._directory.files().items() if _LOCK.fullmatch(name)}
         if (own := files.pop(self._name, None)) is None:
             raise BackupError(f"the lock {self._name} has disappeared from {self._directory.location}; try again")
-        stale = [name for name, file in files.items() if own.time_ms - file.time_ms > 1000 * STALE_S]
+        stale = [name for name, file in files.items() if own.time_ms - file.time_ms > 1000 * STALE_S or _is_dead(name)]
         self._directory.remove(stale, lambda: None)
         return [name.partition("-")[0] for name in files if name not in stale]
 
@@ -79,4 +84,25 @@ class RepositoryLock:
                     self._written_at = began
 
     def _write(self) -> None:
-        self._repository.write_file(f"locks/{self._name}", f"{socket.gethostname()} {time()}\n".encode())
+        self._repository.touch(f"locks/{self._name}")
+
+
+def _process_space() -> str:
+    """Return 12 digits that are equal only where process ids mean the same; an empty string if that is unknown."""
+    kernel = current_kernel()
+    if not (kernel.boot_id and kernel.pid_namespace):
+        return ""
+    return hashlib.sha256(f"{kernel.boot_id} {kernel.pid_namespace}".encode()).hexdigest()[:12]
+
+
+def _is_dead(name: str) -> bool:
+    token = name.partition("-")[2]
+    if token[:12] != _process_space():
+        return False
+    try:
+        os.kill(int(token[12:20], 16), 0)
+    except (PermissionError, OverflowError):
+        return False
+    except ProcessLookupError:
+        return True
+    return False

@@ -7,7 +7,9 @@ from collections import defaultdict
 import msgspec
 
 from replica.backup.retention import is_superseded
+from replica.backup.summary import BackupSummary
 from synod.metadata.backup.repository import BackupError
+from synod.metadata.backup.scrubbing import read_marks
 from synod.metadata.backup.trace_files import TRACES, trace_part
 
 from .locks import RepositoryLock
@@ -26,8 +28,10 @@ class PruneReport(msgspec.Struct, kw_only=True):
     """The snapshots that stay only because they have files which later backups could not reach."""
 
 
-def prune(backups: CompleteBackups, newest: str, keep: int) -> PruneReport:
+def prune(backups: CompleteBackups, newest: str | None, keep: int) -> PruneReport:
     """Remove the predecessors of the snapshot ``newest`` until ``keep`` remain. Raises `ContentError`.
+
+    ``newest`` is the one that a backup has just added, or None for the newest of all. No free space is needed.
 
     As for backup files, only a snapshot of the same cluster and kind, at no later revision, is a predecessor. The last
     one that has all its files stays in any case, and so does the last copy of a file outside the artifact root that
@@ -37,22 +41,45 @@ def prune(backups: CompleteBackups, newest: str, keep: int) -> PruneReport:
         if lock.others():
             return PruneReport(postponed=True)
         names = backups.names()
-        if newest not in names:  # a later backup has pruned meanwhile
+        if newest is not None and newest not in names:  # a later backup has pruned meanwhile
             return PruneReport()
         try:
             snapshots = {name: backups.read(name) for name in names}
-            surplus = _find_surplus(snapshots, newest, keep)
-            last_copies = _find_last_copies(backups, snapshots, newest, surplus)
+            surplus, last_copies = list[str](), list[str]()
+            if names:
+                surplus = _find_surplus(snapshots, newest or names[-1], keep)
+                last_copies = _find_last_copies(backups, snapshots, newest or names[-1], surplus)
+            if surplus and newest is None:
+                _require_intact(backups, snapshots[names[-1]], names[-1])
             surplus = [name for name in surplus if name not in last_copies]
             needed = _needed_blobs(backups, [snapshot for name, snapshot in snapshots.items() if name not in surplus])
         except BackupError as error:
+            made = "the backup was made, but " if newest else ""
             raise BackupError(
-                f"the backup was made, but nothing was pruned: {error}. Delete the damaged snapshots in "
-                f"{backups.repository.uri}snapshots"
+                f"{made}nothing was pruned: {error}. Delete the damaged snapshots in {backups.repository.uri}snapshots"
             ) from None
         backups.repository.remove_snapshots(surplus, lock.check)
         freed_bytes = backups.repository.remove_blobs_except(needed, lock.check)
+        backups.repository.remove_unfinished_files(0)
     return PruneReport(snapshots=surplus, freed_bytes=freed_bytes, last_copies=last_copies)
+
+
+def make_space(backups: CompleteBackups, failed: BackupSummary, keep: int) -> PruneReport:
+    """Prune for a backup that has found its volume full, so that ``keep`` finished snapshots remain.
+
+    Only the line that this backup would have continued is pruned. So a cluster that came back empty removes nothing.
+    """
+    names = backups.names()
+    if names and not _precedes(backups.read(names[-1]), failed):
+        return PruneReport()
+    return prune(backups, None, keep)
+
+
+def _require_intact(backups: CompleteBackups, snapshot: CompleteSnapshot, name: str) -> None:
+    """Raise unless a snapshot has all its blobs, as one that was just added has. Others are removed in its favour."""
+    needed, marked = _needed_blobs(backups, [snapshot]), read_marks(backups.repository)
+    if needed - backups.repository.blob_sizes().keys() or needed & marked:
+        raise BackupError(f"the newest snapshot, {name}, has missing or damaged copies")
 
 
 def _find_surplus(snapshots: dict[str, CompleteSnapshot], newest: str, keep: int) -> list[str]:
@@ -93,7 +120,7 @@ def _line_of(snapshots: dict[str, CompleteSnapshot], newest: str) -> list[str]:
     return [name for name, snapshot in snapshots.items() if name < newest and _precedes(snapshot, last)] + [newest]
 
 
-def _precedes(earlier: CompleteSnapshot, later: CompleteSnapshot) -> bool:
+def _precedes(earlier: CompleteSnapshot, later: CompleteSnapshot | BackupSummary) -> bool:
     if later.header.per_key and earlier.footer.keys and not later.footer.keys:
         return False  # no revision shows whether the data was lost
     return is_superseded(earlier.header, later.header)
