@@ -193,6 +193,11 @@ class LogEnvironment(ReplicaRecords):
                 self.apply(key, record)
         if stored is None:
             raise CorruptStorage(f"{self.path}: the log has no identity record; restore it, or replace the replica")
+        if stored.cluster != identity.cluster and (stored.replica, stored.disk) == (identity.replica, identity.disk):
+            raise WrongReplica(
+                f"{self.path}: is the log of {stored.cluster!r}, the directory belongs to {identity.cluster!r}; "
+                "if `synod recover` was interrupted, run it again with the same options"
+            )
         if (stored.cluster, stored.replica, stored.disk) != (identity.cluster, identity.replica, identity.disk):
             raise WrongReplica(
                 f"{self.path}: is the log of replica {stored.replica} of {stored.cluster!r} on disk {stored.disk}, the "
