@@ -137,6 +137,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.files.file_locks",
         "replica.ownership",
         "replica.files.scratch_files",
+        "replica.files.unfinished",
         "replica.access.teams",
         "synod.datasets.interfaces",  # only names and protocols
     )
@@ -146,7 +147,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
         with_files |= {"traces.py", "artifact_root.py", "file_copies.py", "manifests.py", "file_tree.py"}
         with_files |= {"tree_downloads.py", "logs.py", "pinned_files.py", "pinned_copies.py", "version_copier.py"}
-        with_files |= {"copy_jobs.py", "protected_aliases.py"}
+        with_files |= {"copy_jobs.py", "protected_aliases.py", "file_access.py"}
         door = (
             ("synod.datasets.content",)
             if path.name in with_files or path.parent.name in {"backup", "traces", "to_mlflow"}
