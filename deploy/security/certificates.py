@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from replica.extras import install_command
-from replica.files.atomic_files import write_atomically
+from replica.files.atomic_files import flush_directory, write_atomically
 from replica.transport.security import replica_name
 
 if TYPE_CHECKING:
@@ -42,6 +42,8 @@ _HOST = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 
 BACKDATED = dt.timedelta(minutes=5)
 """Certificates are backdated by this much, to tolerate clock skew."""
+
+_DRAFT = "pem.new"
 
 
 class CertificateError(Exception):
@@ -75,6 +77,9 @@ class CertificateAuthority:
                 if self._path(AUTHORITY, "pem").exists():
                     raise ValueError("authority.key is missing, and a new CA would invalidate every certificate")
                 self._create()
+            if not self._path(AUTHORITY, "pem").exists() and self._path(AUTHORITY, _DRAFT).exists():
+                self._path(AUTHORITY, _DRAFT).rename(self._path(AUTHORITY, "pem"))
+                flush_directory(directory)
             self._key, self._certificate = self._load()
         except (OSError, ValueError) as error:
             raise CertificateError(f"{directory}: the certificate authority cannot be used: {error}") from None
@@ -132,6 +137,7 @@ class CertificateAuthority:
 
     def _create(self) -> None:
         from cryptography import x509
+        from cryptography.hazmat.primitives.serialization import Encoding
 
         key = _new_key()
         name = _name("Synod authority")
@@ -141,7 +147,11 @@ class CertificateAuthority:
             .add_extension(_key_usage(signs=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         )
-        self._save(AUTHORITY, _sign(builder, key), key)
+        # A key without a certificate may be a CA that has lost it, and is never replaced. So the certificate comes
+        # first, as a draft from which a repeat can finish.
+        certificate = _sign(builder, key).public_bytes(Encoding.PEM)
+        write_atomically(self._path(AUTHORITY, _DRAFT), certificate, mode=0o644)
+        self._save_key(AUTHORITY, key)
 
     def _load(self) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
         from cryptography import x509
@@ -182,12 +192,17 @@ class CertificateAuthority:
         return files
 
     def _save(self, name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
+        from cryptography.hazmat.primitives.serialization import Encoding
+
+        # Write the certificate last, so that a process that reloads on its change finds the matching key.
+        self._save_key(name, key)
+        write_atomically(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), mode=0o644)
+
+    def _save_key(self, name: str, key: ec.EllipticCurvePrivateKey) -> None:
         from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
         secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-        # Write the certificate last, so that a process that reloads on its change finds the matching key.
         write_atomically(self._path(name, "key"), secret, mode=0o600)
-        write_atomically(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), mode=0o644)
 
 
 def _new_key() -> ec.EllipticCurvePrivateKey:
