@@ -1,6 +1,7 @@
 """What the commands start from. Each function runs in an empty working directory, in a fork of the warm process."""
 
 import os
+import re
 import shlex
 import shutil
 import sqlite3
@@ -134,7 +135,12 @@ def lost_store():
 
 
 def other_trackers():
-    mlflow_sources.directory(Path())
+    bucket = Path("bucket").absolute()  # in place of the one that the sample names
+    for path in mlflow_sources.directory(Path()).rglob("meta.yaml"):
+        path.write_text(text := path.read_text().replace("s3://bucket", str(bucket)))
+        for directory in map(Path, re.findall(r"^(?:artifact_uri|storage_location): (.*)", text, re.MULTILINE)):
+            directory.mkdir(parents=True, exist_ok=True)
+            (directory / "notes.txt").write_text(directory.parent.name)
     with closing(sqlite3.connect("mlmd.db")) as database:
         database.executescript((mlflow_sources.WRITTEN / "mlmd.sql").read_text())
 

@@ -45,6 +45,12 @@ class WarmProcess:
             "OPENBLAS_NUM_THREADS": "1",
             "SYNOD_ENDPOINTS": f"file:{self.directory / 'store'}",
         }
+        environment |= {  # no address in a sample may lead off this machine
+            "AWS_ENDPOINT_URL": "http://127.0.0.1:1",
+            "AWS_ACCESS_KEY_ID": "dummy",
+            "AWS_SECRET_ACCESS_KEY": "dummy",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
         self._process = subprocess.Popen(
             [sys.executable, "-m", __name__, self.directory],
             cwd=Path(__file__).parents[3],
