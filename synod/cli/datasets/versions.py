@@ -85,8 +85,7 @@ def publish(
 
         of = [metadata.resolve(each) for each in parts]
         content = {"data": data, "key": key or None, "options": options, "inherit": inherit}
-        draft = metadata.draft(kind, name, of=of, uri=uri, copy=bool(copy), unique=unique, **content)
-        made = metadata.publish(draft, bump=bump)
+        made = metadata.draft(kind, name, of=of, uri=uri, copy=bool(copy), unique=unique, publish=bump, **content)
         note = in_place_note(data, made.uri)
     if as_json:
         facts = {"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest, "in_place": bool(note)}

@@ -81,7 +81,7 @@ def repair(
             warn("keys are corrected, so annotations and splits no longer match those rows")
         if dry_run:
             return Repair(None, corrections)
-        draft = metadata.draft(
+        repaired = metadata.draft(
             old.type.removeprefix("synod."),
             name,
             of=[old, *of],
@@ -92,8 +92,9 @@ def repair(
             unique=data.manifest.unique,
             options=options,
             inherit=False,
+            publish=bump,
         )
-    return Repair(metadata.publish(draft, bump=bump), corrections)
+    return Repair(repaired, corrections)
 
 
 def _require_repairable(metadata: Metadata, data: Data, version: Artifact, name: str) -> None:

@@ -89,6 +89,7 @@ class ContentStore:
         copy: bool | None = None,
         unique: bool = True,
         inherit: bool | None = None,
+        publish: Bump | None = None,
     ) -> Artifact:
         """Create a draft version of an asset. The first draft creates the asset.
 
@@ -108,6 +109,7 @@ class ContentStore:
                 Otherwise any that are left out are logged as a warning, unless ``inherit`` is False. True also
                 warns of each column that is missing or whose type has changed, and of the lines that an inherited
                 ``skip_rows`` skips. It refuses the data if those lines are evidently part of the table.
+            publish: publish it in the same transaction, with this ``bump``, so that an interruption leaves no draft.
 
         Raises:
             InvalidValue: the asset is of another kind.
@@ -124,7 +126,9 @@ class ContentStore:
                 raise InvalidValue(f"{given} describes how to read the data, so it needs data=")
             if key is not None:
                 raise InvalidValue("key= names columns of the data, so it needs data=")
-            return await self._create_draft(kind, name, of, uri=uri, digest=digest, properties=properties)
+            return await self._create_draft(
+                kind, name, of, uri=uri, digest=digest, properties=properties, publish=publish
+            )
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
@@ -161,7 +165,7 @@ class ContentStore:
             await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
         return await self._create_draft(
-            kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest
+            kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest, publish=publish
         )
 
     async def _create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:

@@ -82,11 +82,20 @@ class AssetStore:
         self._log = log
 
     async def create_draft(
-        self, kind: AssetKind, name: str, of: Iterable[Ref], *, register: bool = False, **fields: Any
+        self,
+        kind: AssetKind,
+        name: str,
+        of: Iterable[Ref],
+        *,
+        register: bool = False,
+        publish: Bump | None = None,
+        **fields: Any,
     ) -> Artifact:
         """Create a draft without writing files; ``register`` those written for it. See `ContentStore.draft`."""
         dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name(kind, name)
+        if publish is not None:
+            one_of(publish, "publish", get_args(Bump))
         await self._types.define_built_in(RESERVED + kind)
         serials = await self._db.serial(), await self._db.serial()
 
@@ -94,11 +103,17 @@ class AssetStore:
             asset = await self.ensure_asset(txn, kind, name, serials[0])
             if register:
                 await self._writer.files.register(txn, fields["uri"], fields["properties"])
+            for dependency in () if publish is None else dependencies:
+                await self._require_publishable(txn, dependency)
             draft = await self._new_draft(txn, asset, serials[1], **fields)
+            if publish is not None:
+                return await self._write_new(txn, self._assign_number(txn, draft, asset, publish), dependencies)
             txn.put(self._keys.draft(asset.id, draft.id))
             return await self._write_new(txn, draft, dependencies)
 
-        return await self._db.transact("draft", build, prefetch=[self._keys.asset_name(name)])
+        return await self._db.transact(
+            "draft" if publish is None else "publish", build, prefetch=[self._keys.asset_name(name)]
+        )
 
     async def publish(self, draft: Ref, *, bump: Bump = "revision") -> Artifact:
         """Give a draft the next version number and make it immutable. An asset's first version is 1.0.0.

@@ -135,5 +135,5 @@ REASONS = {
         bench export, bench report, cluster image, data check, model figures
     """,
     "It creates or removes only throwaway data.": "bench clean, demo metadata",
-    "It publishes through the same calls as `data publish`.": "data repair",
+    "It publishes through the same call as `data publish`.": "data repair",
 }
