@@ -13,7 +13,6 @@ import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,13 +21,14 @@ from replica.consensus.interface import ConfigurationError, CorruptRecord, Proto
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
+from replica.files.scratch_files import scratch_directory
 from replica.kv.footprints import BatchFootprints
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import ObjectMachine
 from replica.node.persistence.export import Pages, export_registers, export_state
 from replica.node.state import ReplicatedState, make_state
-from replica.storage.data_directory import is_formatted
+from replica.storage.data_directory import is_formatted, require_finished
 from replica.storage.errors import StorageError
 from replica.storage.inspection import shared_lock
 from replica.storage.markers import Marker
@@ -52,13 +52,17 @@ def back_up_directory(destination: Destination, data: Path) -> BackupSummary:
 def export_directory(data: Path, destination: Destination) -> Iterator[tuple[BackupHeader, Pages]]:
     """Yield the contents of ``data``, using scratch space beside ``destination``. Raises `BackupError`."""
     if not is_formatted(data):
+        try:
+            require_finished(data)
+        except StorageError as error:
+            raise BackupError(f"no backup was made: {error}") from None
         raise BackupError(f"{data} is not a data directory: use the one in the replica's configuration")
     copy = data
     try:
         with ExitStack() as resources:
             resources.enter_context(shared_lock(data))
             scratch = destination.absolute().parent if isinstance(destination, Path) else None
-            copy = Path(resources.enter_context(TemporaryDirectory(prefix=".synod-", dir=scratch)))
+            copy = resources.enter_context(scratch_directory(prefix=".synod-", directory=scratch))
             _copy_directory(data.absolute(), copy)
             header, pages = _export(resources.enter_context(open_storage(copy, durability="none")))
             yield header, resources.enter_context(closing(pages))
