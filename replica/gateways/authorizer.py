@@ -17,6 +17,8 @@ from replica.kv.operations import Get
 from replica.node.clients.access import AccessDenied, Grant, Role
 from replica.node.clients.access_control import AccessControl
 
+from .interruptions import Interruptions
+
 
 def to_client_error(denied: AccessDenied) -> SynodError:
     """Return the error that the same denial gives when a command is applied."""
@@ -26,8 +28,9 @@ def to_client_error(denied: AccessDenied) -> SynodError:
 class Authorizer:
     """The permission checks of one gateway. They raise `Unauthenticated` or `PermissionDenied`, and audit it."""
 
-    def __init__(self, access: AccessControl) -> None:
+    def __init__(self, access: AccessControl, interruptions: Interruptions) -> None:
         self._access = access
+        self._interruptions = interruptions
 
     def on_behalf(self, grant: Grant | None, operation: Any) -> Any:
         """Return a write in the form in which it is authorized as the caller's."""
@@ -56,7 +59,8 @@ class Authorizer:
             current = self._access.refresh(grant)
             if current is None or not any(denial(current.rights, operation, None) for operation in operations):
                 return
-        await self._access.try_catch_up()
+        async with self._interruptions.scope():
+            await self._access.try_catch_up()
         self.check(grant, operations)
 
     def check_contact(self) -> None:

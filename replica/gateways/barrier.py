@@ -97,21 +97,18 @@ class ReadBarrier:
         else:
             self._next_round = self._loop.call_soon(self._begin_round)
 
-    def fail_gets(self, error: BaseException) -> None:
-        """Fail the waiting reads of keys. Other waiters may belong to a call that has written already."""
-        for reads in (self._queued, *(batch.reads for batch in self._batches)):
-            gets = [read for read in reads if read[1] is not None]
-            reads[:] = [read for read in reads if read[1] is None]
-            _fail(gets, error)
-
-    def close(self) -> None:
-        """Fail all waiting reads."""
+    def fail_all(self, error: BaseException) -> None:
+        """Fail the waiting reads."""
         for timer in (self._next_round, self._deadline_timer):
             if timer is not None:
                 timer.cancel()
         self._next_round = self._deadline_timer = None
         reads, self._queued = self._take(self._round) + self._queued, []
-        _fail(reads, Closed("the gateway was closed"))
+        _fail(reads, error)
+
+    def close(self) -> None:
+        """Fail the waiting reads with `Closed`."""
+        self.fail_all(Closed("the gateway was closed"))
 
     # ------------------------------------------------------------------------------------------------ read-index rounds
 

@@ -8,5 +8,6 @@ from replica.client.errors import Unavailable
 class Interrupted(Unavailable):
     """This replica cannot serve the call, or no longer. The whole call is repeated at another member.
 
-    So it must never leave a handler that has made a write which is not idempotent.
+    Every wait for this replica's state may raise it (`replica.gateways.interruptions`). So a handler that waits after
+    a write must either suppress it, or raise `replica.gateways.etcd.positions.InterruptedAt` in its place.
     """

@@ -39,6 +39,7 @@ from .authorizer import Authorizer
 from .barrier import ReadBarrier
 from .direct_put import DirectPut
 from .errors import Interrupted
+from .interruptions import Interruptions
 from .read_rounds import ReadRounds
 
 __all__ = ["Peers", "Storage", "Store"]
@@ -82,15 +83,14 @@ class Store:
     def __init__(self, engine: Engine, peers: Peers, storage: Storage) -> None:
         self.engine = engine
         self.storage = storage
-        self.authorizer = Authorizer(engine.access)
+        self.interruptions = Interruptions(engine.availability)
+        self.authorizer = Authorizer(engine.access, self.interruptions)
         self.acknowledged = 0
         """The highest revision reported to a client here. The leader may respond before this replica applies it."""
         self.forwarding = False
         """This replica cannot serve, or has not caught up since. Calls go to another member if there is one."""
         self._awaited = (0, 0.0)
         """An acknowledged revision that reads have waited for, and since when."""
-        self._reads: dict[asyncio.Future[None], None] = {}
-        """The barriers of the calls that may be `Interrupted`."""
         self._port = MemberPort(engine, peers)
         self._connection: Connection | None = None
         self._closed = False
@@ -176,7 +176,8 @@ class Store:
 
     async def collect_garbage(self, revision: int) -> None:
         """Wait until this replica has garbage-collected the compaction at ``revision``. Raises `SynodError`."""
-        await self._rounds.wait_applied(revision, revision)
+        async with self.interruptions.scope():
+            await self._rounds.wait_applied(revision, revision)
         try:
             await self.storage.collect_garbage()
         except NodeFailure as error:
@@ -192,8 +193,9 @@ class Store:
     async def read_barrier(self) -> None:
         """Wait until this replica's state includes every write acknowledged before the call.
 
-        Concurrent calls share a read-index round. Raises `SynodError`.
+        Concurrent calls share a read-index round. Raises `SynodError`, which may be `Interrupted`.
         """
+        self.interruptions.check()
         current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._barrier.wait(current)
         await current
@@ -210,27 +212,16 @@ class Store:
             self.check()
             await self.authorizer.precheck(grant, () if grant is None else list(operations))
         else:
-            await self._interruptible_barrier()
+            self.check()
+            await self.read_barrier()
             self.authorizer.check(grant, operations)
 
-    async def _interruptible_barrier(self) -> None:
-        self.check()
-        current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._reads[current] = None
-        try:
-            self._barrier.wait(current)
-            await current
-        finally:
-            del self._reads[current]
-
     def interrupt(self) -> None:
-        """End the waits that a fault has made futile. `authorize_read` and `get_for` fail with `Interrupted`."""
-        problem = self.engine.availability.fault
-        self._direct_put.abandon(problem)
-        self._barrier.fail_gets(Interrupted(problem))
-        for current in self._reads:
-            if not current.done():
-                current.set_exception(Interrupted(problem))
+        """End all waits for this replica's state with `Interrupted`, if they have become futile."""
+        if reason := self.interruptions.reason:
+            self._direct_put.abandon(reason)
+            self._barrier.fail_all(Interrupted(reason))
+            self.interruptions.interrupt(reason)
 
     def get_for(self, waiter: Waiter, key: bytes, *, alone: bool) -> None:
         """Read a key linearizably, without a future: ``waiter`` gets `Got`, or a `SynodError`."""
@@ -317,16 +308,22 @@ class Store:
     def _submit_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool = False) -> None:
         self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=alone)
 
-    def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
+    def submit_read(self, operation: ReadOperation) -> asyncio.Future[Any]:
         """Submit a linearizable read to the leader, which does not authorize it."""
-        return self._connected().submit_read(operation, timeout_s, _LINEARIZABLE)
+        return self._connected().submit_read(operation, REQUEST_TIMEOUT_S, _LINEARIZABLE)
+
+    async def read(self, operation: ReadOperation) -> Any:
+        """Return the result of `submit_read`. Raises `SynodError`, which may be `Interrupted`."""
+        async with self.interruptions.scope():
+            return await self.submit_read(operation)
 
     def _read_for(self, waiter: Waiter, query: ReadOperation) -> None:
         self._connected().submit_read_for(waiter, query, REQUEST_TIMEOUT_S, _LINEARIZABLE, alone=False)
 
     def _connected(self) -> Connection:
         if self._connection is None:
-            self.check()
+            if not self.engine.started:  # a sick member still takes its failed calls out of their queues
+                self.check()
             if self._closed:
                 raise Closed("the replica has stopped")
             self._connection = Connection(self._port, cluster=self.engine.config.cluster)

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from replica.client.errors import Closed, Indefinite, Overloaded, Unauthenticated, Unavailable
+from replica.client.errors import Closed, Indefinite, Overloaded, SynodError, Unauthenticated, Unavailable
 from replica.gateways.authorizer import to_client_error
 from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
@@ -20,7 +20,8 @@ from replica.rpc import RpcError, Status
 from replica.transport.security import common_name
 
 from . import errors
-from .services import Caller, Method, StreamLogin
+from .positions import InterruptedAt, invalid_position
+from .services import Caller, CallLogin, CallState, Method
 from .stream_guards import StreamGuards
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
@@ -56,14 +57,39 @@ class AdmissionController:
         self._store.check()
         return self._charge(method, caller, self._identify(caller))
 
-    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
-        """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
+    async def run_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
+        """Admit or resume a unary call, and return its response. Raises `RpcError` or `SynodError`.
+
+        If that is `InterruptedAt`, the ``state`` has what the next member needs.
+        """
         if not (method.diagnostic and self._store.engine.availability.fault):
             self._store.check()
-        if not method.open:
-            return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))
+        if method.open:
+            return await self._run_open(method, request, caller)
+        grant = None
         try:
-            return await method.handler(request, caller)
+            if state.position is None:
+                grant = await self._authenticate_call(method, caller)
+                return await method.handler(request, self._charge(method, caller, grant))
+            if method.continuation is None or type(state.position) is not method.continuation.kind:
+                raise invalid_position()
+            grant = await self._authenticate_lasting(method, caller, state.login)
+            return await method.continuation.resume(request, state.position, grant)
+        except InterruptedAt as interruption:
+            self.record_position(state, interruption, grant)
+            raise
+
+    def record_position(self, state: CallState, interruption: InterruptedAt, grant: Grant | None = None) -> None:
+        """Note where a call was interrupted, and for whom it was admitted."""
+        state.position = interruption.position
+        with suppress(SynodError):  # the next member denies the caller too
+            state.login.record(self._store.authorizer.outlive_login(interruption.grant or grant))
+
+    async def _run_open(self, method: Method, request: Any, caller: Caller) -> Any:
+        try:
+            # A login that moves gets a new token. No client has seen the first, so that one's write does not matter.
+            async with self._store.interruptions.scope():
+                return await method.handler(request, caller)
         except (Indefinite, Closed, Overloaded) as error:
             # The Go client logs in to reopen a stream, and closes its watches if that fails with any of etcd's errors.
             raise Unavailable(error.reason) from None
@@ -84,6 +110,15 @@ class AdmissionController:
             raise errors.too_many_attempts(denied) from None
         except AccessDenied as denied:
             raise to_client_error(denied) from None
+
+    async def _authenticate_call(self, method: Method, caller: Caller) -> Grant | None:
+        """Like `authenticate`, but a call that can move does not wait for a replica that cannot catch up."""
+        with suppress(AccessDenied):
+            return self._identify(caller)
+        if method.local or method.diagnostic:
+            return await self.authenticate(caller)
+        async with self._store.interruptions.scope():
+            return await self.authenticate(caller)
 
     def _identify(self, caller: Caller) -> Grant | None:
         access = self._access
@@ -118,19 +153,23 @@ class AdmissionController:
                 await asyncio.sleep(RATE_LIMIT_POLL_S)
             yield request
 
-    async def _authenticate_stream(self, caller: Caller, login: StreamLogin) -> Grant | None:
+    async def _authenticate_lasting(self, method: Method, caller: Caller, login: CallLogin) -> Grant | None:
+        """Return a grant that outlives the caller's login token: that of ``login``, or else a new one."""
         grant = self._access.resume_grant(login.principal, login.login) if login.principal else None
+        if grant is None and login.principal:
+            async with self._store.interruptions.scope():
+                await self._access.try_catch_up()
+            grant = self._access.resume_grant(login.principal, login.login)
         try:
-            grant = grant or self._store.authorizer.outlive_login(await self.authenticate(caller))
+            grant = grant or self._store.authorizer.outlive_login(await self._authenticate_call(method, caller))
         except Unauthenticated as error:
             if login.resumed:
                 raise Unavailable(error.reason) from None  # the client logs in again to reopen the stream
             raise
-        if grant is not None:
-            login.principal, login.login = grant.principal, grant.login
+        login.record(grant)
         return grant
 
-    async def run_stream(self, method: Method, request: Any, caller: Caller, login: StreamLogin) -> AsyncGenerator[Any]:
+    async def run_stream(self, method: Method, request: Any, caller: Caller, login: CallLogin) -> AsyncGenerator[Any]:
         """Admit a streaming call, record its ``login``, and yield its responses. Raises `RpcError` or `SynodError`."""
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
@@ -139,7 +178,7 @@ class AdmissionController:
         try:
             self._store.check()
             try:
-                grant = await self._authenticate_stream(caller, login)
+                grant = await self._authenticate_lasting(method, caller, login)
             except Unauthenticated as error:
                 if method.rejection is not None and await anext(request, None) is not None:
                     yield method.rejection(errors.to_rpc_error(error))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 from replica.client.errors import Compacted
@@ -19,7 +20,7 @@ from .headers import Headers
 from .queue_view import QueueView, range_of
 from .ranges import from_etcd_revision, to_etcd_kv, to_etcd_revision
 from .services import Method
-from .wait_queues import WaitQueues
+from .wait_queues import QueueEntry, WaitQueues
 
 SERVICE: Final = "v3electionpb.Election"
 
@@ -36,6 +37,9 @@ class ElectionService:
     async def campaign(self, request: pb.CampaignRequest, grant: Grant | None) -> pb.CampaignResponse:
         """Wait until the caller is elected."""
         entry = await self._queues.acquire(request.name, request.lease, request.value, grant)
+        return self._to_response(request, entry)
+
+    def _to_response(self, request: pb.CampaignRequest, entry: QueueEntry) -> pb.CampaignResponse:
         leader = pb.LeaderKey(name=request.name, key=entry.key, rev=to_etcd_revision(entry.created), lease=entry.lease)
         return pb.CampaignResponse(header=self._headers.now(), leader=leader)
 
@@ -69,20 +73,28 @@ class ElectionService:
         return pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
-        """Stream every value of every leader, from the current one on. Raises `Compacted` rather than skip one."""
+        """Stream every value of every leader, from the current one on. Raises `Compacted` rather than skip one.
+
+        A relay may ask for its position whenever that advances without a new value. Such a response has no key.
+        """
         if (last := ObserveRelay.last_response(request)) is None:
             view, reported = await self._read_queue(request.name, grant), None
         else:
             view = await self._resume_queue(request.name, last, grant)
             reported = view.first()
-        async with aclosing(view.follow()) as changes:
+        wants_positions, found = ObserveRelay.wants_positions(request), view.first()
+        async with aclosing(view.follow(progress=wants_positions)) as changes:
             while True:
                 self._store.authorizer.check(grant, [range_of(request.name)])
-                found = view.first()
                 if found is not None and found != reported:
                     reported = found
                     yield pb.LeaderResponse(header=self._headers.at(view.revision), kv=to_etcd_kv(found))
-                await anext(changes)
+                elif wants_positions:
+                    position = pb.LeaderResponse(header=self._headers.at(view.revision))
+                    position.kv.mod_revision = _value_revision(found)
+                    yield position
+                if await anext(changes):
+                    found = view.first()
 
     async def _read_queue(self, name: bytes, grant: Grant | None) -> QueueView:
         await self._store.authorize_read(grant, [range_of(name)])
@@ -91,19 +103,22 @@ class ElectionService:
         return view
 
     async def _resume_queue(self, name: bytes, last: pb.LeaderResponse, grant: Grant | None) -> QueueView:
-        """Read the queue as of an observer's last response, or of a compaction up to which its leader was the same."""
+        """Read the queue as of an observer's last response, or later if its leader was the same until then."""
         await self._store.authorize_read(grant, [range_of(name)])
         view, history = QueueView(self._store, name), self._store.history
-        await view.load(min(max(from_etcd_revision(last.header.revision), history.compacted), history.revision))
+        revision = max(0, from_etcd_revision(last.header.revision))
+        await view.load(min(max(revision, history.gc_floor), history.revision))
         found = view.first()
-        if found is None or to_etcd_revision(found.mod_revision) != last.kv.mod_revision:
+        # Two vacancies look alike, although there may have been leaders in between.
+        if _value_revision(found) != last.kv.mod_revision or (found is None and view.revision != revision):
             raise Compacted("the election's next value was compacted", history.compacted)
         return view
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
+        waiting = partial(Method, writes=True, continuation=self._queues.continuation(self._to_response))
         return [
-            Method(SERVICE, "Campaign", pb.CampaignRequest, self.campaign, "/election/campaign", writes=True),
+            waiting(SERVICE, "Campaign", pb.CampaignRequest, self.campaign, "/election/campaign"),
             Method(SERVICE, "Proclaim", pb.ProclaimRequest, self.proclaim, "/election/proclaim", writes=True),
             Method(SERVICE, "Leader", pb.LeaderRequest, self.leader, "/election/leader"),
             Method(SERVICE, "Resign", pb.ResignRequest, self.resign, "/election/resign", writes=True),
@@ -117,6 +132,10 @@ class ElectionService:
                 relay=ObserveRelay,
             ),
         ]
+
+
+def _value_revision(leader: kv.KeyValue | None) -> int:
+    return 0 if leader is None else to_etcd_revision(leader.mod_revision)
 
 
 def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:

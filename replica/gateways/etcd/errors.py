@@ -118,6 +118,11 @@ def too_many_attempts(denial: Exception) -> RpcError:
     return RpcError(Status.RESOURCE_EXHAUSTED, f"synod: {denial}")
 
 
+def after_write(error: RpcError | client.SynodError) -> RpcError:
+    """Return the error for a call whose write has taken effect. After many others, a client would repeat the call."""
+    return error if isinstance(error, RpcError) and error.status is Status.UNKNOWN else TIMED_OUT.error()
+
+
 def to_rpc_error(error: client.SynodError) -> RpcError:
     """Convert a Synod error to the error that an etcd client receives. Only the router knows if `NO_LEADER` holds."""
     if isinstance(error, client.Importing | client.Unavailable):

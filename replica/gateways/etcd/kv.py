@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from google.protobuf.message import Message
+
 from replica.client.session.connection import Waiter
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL
@@ -19,10 +23,11 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors, single_key
 from .alarms import Alarms
 from .headers import Headers
+from .positions import Committed, InterruptedAt, invalid_position
 from .range_reads import KeySet, range_response
 from .ranges import from_etcd_revision, interval_of, read_single_key, resolve_revision, to_etcd_kv
 from .responses import Body, EncodedResponse, MemoryTracker, build
-from .services import JOINED_BYTES_MAX, FastPath, Method
+from .services import JOINED_BYTES_MAX, Continuation, FastPath, Method
 from .transaction_runner import TransactionRunner, summarize
 from .transactions import ParsedTransaction, to_write
 
@@ -97,7 +102,7 @@ class KVService:
         self._alarms.check_space()
         if isinstance(operation, kv.Put):
             return self._put_response(await self._store.write(operation, grant))
-        parsed = _parse(pb.TxnRequest(success=[pb.RequestOp(request_put=request)]))
+        parsed = _parse_put(request)
         try:
             done = await self._runner.decide(parsed, grant)
         except RpcError as error:
@@ -140,7 +145,7 @@ class KVService:
             response = pb.DeleteRangeResponse(header=self._headers.at(outcome.revision), deleted=outcome.count)
             response.prev_kvs.extend(map(to_etcd_kv, outcome.previous))
             return response
-        parsed = _parse(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)]))
+        parsed = _parse_delete(request)
         done = await self._runner.decide(parsed, grant)
         if not request.prev_kv:
             return pb.DeleteRangeResponse(header=self._headers.at(done.revision), deleted=done.deleted)
@@ -167,14 +172,19 @@ class KVService:
     async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | EncodedResponse:
         return await self._runner.respond(_parse(request), summarize(done, (done.succeeded,)), pb.TxnResponse)
 
-    async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
-        """Compact the history before a revision."""
+    async def _authorize_compaction(self, grant: Grant | None) -> Grant | None:
+        """Return the grant with which the compaction is proposed."""
         await self._store.read_barrier()
         grant = self._store.authorizer.refresh(grant)
         if grant is not None and grant.user and not grant.rights.admin:
             self._store.authorizer.check(grant, [kv.Put(COMPACTION_KEY, b"")])
             grant = SYSTEM_GRANT
         self._store.authorizer.check(grant, [kv.Compact(0)])
+        return grant
+
+    async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
+        """Compact the history before a revision."""
+        grant = await self._authorize_compaction(grant)
         history = self._store.history
         revision = max(0, from_etcd_revision(request.revision))  # etcd accepts 0 as its first compaction
         if revision > history.revision:
@@ -183,21 +193,43 @@ class KVService:
             raise errors.COMPACTED.error()
         done = await self._store.write(kv.Compact(revision), grant)
         await self._store.try_read_barrier()
+        return await self._finish_compaction(request, Committed(done.revision))
+
+    async def _finish_compaction(self, request: pb.CompactionRequest, position: Committed) -> pb.CompactionResponse:
         if request.physical:
-            await self._store.collect_garbage(revision)
-        return pb.CompactionResponse(header=self._headers.at(done.revision))
+            try:
+                await self._store.collect_garbage(max(0, from_etcd_revision(request.revision)))
+            except Interrupted as error:
+                raise InterruptedAt(error.reason, position) from None
+        return pb.CompactionResponse(header=self._headers.at(position.revision))
+
+    async def _resume_compaction(
+        self, request: pb.CompactionRequest, position: Committed, grant: Grant | None
+    ) -> pb.CompactionResponse:
+        await self._authorize_compaction(grant)
+        if position.revision > self._store.history.revision:
+            raise invalid_position()
+        return await self._finish_compaction(request, position)
+
+    def _continuation(self, parse: Callable[[Any], ParsedTransaction], kind: type[Message]) -> Continuation:
+        return Continuation(Committed, lambda request, at, grant: self._runner.resume(parse(request), at, grant, kind))
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request), self._authorize_get)
         put = FastPath(self._begin_put, self._encode_written)
         swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
+        write = partial(Method, SERVICE, writes=True)
+        put_rest = self._continuation(_parse_put, pb.PutResponse)
+        delete_rest = self._continuation(_parse_delete, pb.DeleteRangeResponse)
+        transaction_rest = self._continuation(_parse, pb.TxnResponse)
+        compaction_rest = Continuation(Committed, self._resume_compaction)
         return [
             Method(SERVICE, "Range", pb.RangeRequest, self.range, "/kv/range", fast_path=get),
-            Method(SERVICE, "Put", pb.PutRequest, self.put, "/kv/put", writes=True, fast_path=put),
-            Method(SERVICE, "DeleteRange", pb.DeleteRangeRequest, self.delete, "/kv/deleterange", writes=True),
-            Method(SERVICE, "Txn", pb.TxnRequest, self.transact, "/kv/txn", writes=True, fast_path=swap),
-            Method(SERVICE, "Compact", pb.CompactionRequest, self.compact, "/kv/compaction", writes=True),
+            write("Put", pb.PutRequest, self.put, "/kv/put", fast_path=put, continuation=put_rest),
+            write("DeleteRange", pb.DeleteRangeRequest, self.delete, "/kv/deleterange", continuation=delete_rest),
+            write("Txn", pb.TxnRequest, self.transact, "/kv/txn", fast_path=swap, continuation=transaction_rest),
+            write("Compact", pb.CompactionRequest, self.compact, "/kv/compaction", continuation=compaction_rest),
         ]
 
 
@@ -205,6 +237,14 @@ def _parse(request: pb.TxnRequest) -> ParsedTransaction:
     parsed = ParsedTransaction(request)
     _check_size(request)
     return parsed
+
+
+def _parse_put(request: pb.PutRequest) -> ParsedTransaction:
+    return _parse(pb.TxnRequest(success=[pb.RequestOp(request_put=request)]))
+
+
+def _parse_delete(request: pb.DeleteRangeRequest) -> ParsedTransaction:
+    return _parse(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)]))
 
 
 def _check_size(request: Any) -> None:

@@ -135,11 +135,12 @@ class LeaseService:
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, grant: Grant | None) -> pb.LeaseTimeToLiveResponse:
         """Return a lease's remaining TTL, and optionally its keys."""
-        described = self._store.read(kv.DescribeLease(max(0, request.ID), request.keys))
+        described = self._store.submit_read(kv.DescribeLease(max(0, request.ID), request.keys))
         described.add_done_callback(retrieve_exception)
         await self._store.authorize_read(grant)
         try:
-            found = await described
+            async with self._store.interruptions.scope():
+                found = await described
         except LeaseUnknown:
             return pb.LeaseTimeToLiveResponse(header=self._headers.now(), ID=request.ID, TTL=-1)
         self._store.authorizer.check(grant, map(kv.Get, found.names))

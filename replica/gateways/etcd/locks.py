@@ -12,7 +12,7 @@ from replica.wire.etcd import lock_pb2 as pb
 
 from .headers import Headers
 from .services import Method
-from .wait_queues import WaitQueues
+from .wait_queues import QueueEntry, WaitQueues
 
 SERVICE: Final = "v3lockpb.Lock"
 
@@ -27,7 +27,9 @@ class LockService:
 
     async def lock(self, request: pb.LockRequest, grant: Grant | None) -> pb.LockResponse:
         """Wait until the lock is acquired."""
-        entry = await self._queues.acquire(request.name, request.lease, b"", grant)
+        return self._to_response(request, await self._queues.acquire(request.name, request.lease, b"", grant))
+
+    def _to_response(self, _request: pb.LockRequest, entry: QueueEntry) -> pb.LockResponse:
         return pb.LockResponse(header=self._headers.now(), key=entry.key)
 
     async def unlock(self, request: pb.UnlockRequest, grant: Grant | None) -> pb.UnlockResponse:
@@ -49,7 +51,8 @@ class LockService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
+        wait = self._queues.continuation(self._to_response)
         return [
-            Method(SERVICE, "Lock", pb.LockRequest, self.lock, "/lock/lock", writes=True),
+            Method(SERVICE, "Lock", pb.LockRequest, self.lock, "/lock/lock", writes=True, continuation=wait),
             Method(SERVICE, "Unlock", pb.UnlockRequest, self.unlock, "/lock/unlock", writes=True),
         ]

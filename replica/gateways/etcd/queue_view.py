@@ -14,7 +14,7 @@ from replica.client.errors import Compacted
 from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, Range, WatchBatch, prefix_end
-from replica.node.clients.stream import ClientStream
+from replica.node.clients.stream import ClientStream, WatchUpdate
 from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
@@ -58,10 +58,13 @@ class QueueView:
                     self._apply(item)
         self.revision = revision
 
-    async def follow(self) -> AsyncGenerator[list[bytes], None]:
-        """Advance to each later revision that changes the queue, and yield its keys. It skips none."""
+    async def follow(self, *, progress: bool = False) -> AsyncGenerator[list[bytes], None]:
+        """Advance to each later revision that changes the queue, and yield its keys. It skips none.
+
+        With ``progress``, it also advances over other revisions: every few seconds, and before it is `Interrupted`.
+        """
         changed: list[KeyValue] = []
-        async with aclosing(self._watch()) as batches:
+        async with aclosing(self._watch(progress=progress)) as batches:
             async for batch, is_complete in batches:
                 changed += [event.item for event in batch.events]
                 if is_complete:
@@ -78,13 +81,14 @@ class QueueView:
             self.created[item.key] = item.create_revision
             self._order.add((item.create_revision, item.key))
 
-    async def _watch(self) -> AsyncGenerator[tuple[WatchBatch, bool], None]:
+    async def _watch(self, *, progress: bool) -> AsyncGenerator[tuple[WatchBatch, bool], None]:
         """Yield the events after `revision`, and whether each batch completes its revision."""
         watches, woken = self._store.engine.watches, asyncio.Event()
         stream = ClientStream(self._store.engine.config.limits.frame_bytes_max, woken.set, watches.updates_taken)
         request = wire.Watch(id=1, first=self._keys.first, last=self._keys.last, revision=self.revision + 1)
+        is_complete = True
         try:
-            watches.open(stream, request, from_compacted=True, progress=False)
+            watches.open(stream, request, resumed=True, progress=progress)
             while True:
                 update = stream.take_watch_update()
                 if update is None:
@@ -93,12 +97,22 @@ class QueueView:
                 elif update.batches:
                     batches = _decode(update.batches)
                     for batch in batches:
-                        yield batch, not (update.partial and batch is batches[-1])
-                elif update.end is not None:
+                        is_complete = not (update.partial and batch is batches[-1])
+                        yield batch, is_complete
+                elif progress and is_complete and (reached := _reached(update)) > self.revision:
+                    yield WatchBatch(reached, ()), True
+                if update is not None and update.end is not None:
                     request.revision = _resume_revision(update.end)
-                    watches.open(stream, request, from_compacted=True, progress=False)
+                    watches.open(stream, request, resumed=True, progress=progress)
         finally:
             watches.detach(stream)
+
+
+def _reached(update: WatchUpdate) -> int:
+    """Return the revision up to which an update without events says that there are no others, or 0."""
+    if update.end is None:
+        return update.progress
+    return int(update.end.revision) - 1 if update.end.code == wire.Code.UNAVAILABLE else 0
 
 
 def _resume_revision(ended: wire.WatchEnded) -> int:

@@ -20,6 +20,7 @@ from replica.rpc.link import SocketAddress
 from replica.transport.security import CertificateFields
 
 from .errors import to_rpc_error
+from .positions import InterruptedAt, Position
 from .responses import EncodedResponse
 
 _LOG = logging.getLogger(__name__)
@@ -55,6 +56,8 @@ class Relay(Protocol):
     """A request whose response brings the relay up to date before a planned move."""
     cancellable: ClassVar[bool]
     """The handler may be cancelled at any time. Otherwise it raises `Interrupted` itself."""
+    needs_resume: bool
+    """Release 0.10 would not understand the next attempt."""
 
     def __init__(self, request: Any, /) -> None:
         """``request`` is the handler's argument. As an iterator, it must survive the cancellation of its reader."""
@@ -69,14 +72,38 @@ class Relay(Protocol):
         """Handle the end of an attempt."""
 
 
-class StreamLogin(msgspec.Struct):
-    """The caller that a stream was admitted for. It moves with the stream, whose token may have expired since."""
+class CallLogin(msgspec.Struct):
+    """The caller that a call was admitted for. It moves with the call, whose token may have expired since."""
 
     principal: bytes = b""
     login: bytes = b""
     """Both as in `Grant`."""
     resumed: bool = False
     """The client has had responses from an earlier attempt."""
+
+    def record(self, grant: Grant | None) -> None:
+        """Note the caller, unless it is anonymous."""
+        if grant is not None:
+            self.principal, self.login = grant.principal, grant.login
+
+
+class CallState(msgspec.Struct):
+    """What a call takes along to another member, besides its request. A stream's position is in its `Relay`."""
+
+    login: CallLogin = msgspec.field(default_factory=CallLogin)
+    position: Position | None = None
+
+
+class Continuation(NamedTuple):
+    """The rest of a unary method whose handler may raise `InterruptedAt`. Each callback takes request and position."""
+
+    kind: type[Position]
+    resume: Callable[[Any, Any, Grant | None], Awaitable[Any]]
+    """Returns the response, and writes nothing."""
+    abandon: Callable[[Any, Any, float], None] | None = None
+    """Undoes the write of a call that has failed, after a delay in seconds. At most one replica may call it, once."""
+    to_retry: Callable[[Any, Any], Message] | None = None
+    """Returns a request that the store recognises as a retry, for a member of release 0.10, which cannot resume."""
 
 
 class Method(msgspec.Struct, frozen=True):
@@ -110,6 +137,12 @@ class Method(msgspec.Struct, frozen=True):
     localize: Callable[[Any, Any], Message] | None = None
     """Takes a forwarded call's request and response, and replaces what the response says about the other member."""
     relay: type[Relay] | None = None
+    continuation: Continuation | None = None
+
+    def abandon(self, request: Message, state: CallState, delay_s: float = 0.0) -> None:
+        """Undo what a call has left behind that has failed after it moved; see `Continuation.abandon`."""
+        if state.position is not None and self.continuation is not None and self.continuation.abandon is not None:
+            self.continuation.abandon(request, state.position, delay_s)
 
 
 class CallerInfo(NamedTuple):
@@ -133,8 +166,10 @@ class Admission(Protocol):
     def to_rpc_error(self, error: SynodError) -> RpcError:
         """Convert the error of an admitted call."""
 
-    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
-        """Admit a unary call and return its response. Raises only `RpcError`."""
+    async def run_unary(
+        self, method: Method, request: Any, caller: Caller, interruption: InterruptedAt | None = None
+    ) -> Any:
+        """Admit a unary call, or resume it after an interruption, and return its response. Raises only `RpcError`."""
 
     def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Admit a streaming call and yield its responses. Raises only `RpcError`."""
@@ -150,7 +185,7 @@ class _PeerAdmission:
         self._authorize(call)
         return SYSTEM_GRANT
 
-    async def run_unary(self, method: Method, request: Any, call: Call) -> Any:
+    async def run_unary(self, method: Method, request: Any, call: Call, _interruption: object = None) -> Any:
         try:
             return await method.handler(request, self.admit(method, call))
         except SynodError as error:
@@ -249,7 +284,8 @@ class _UnaryCall:
     def set_exception(self, error: BaseException, /) -> None:
         """End the call with an error. A failed call must not stop the replica."""
         if isinstance(error, Interrupted) and not self._call.done:
-            self._spawn(self._admission.run_unary(self._method, self._request, self._call))
+            resumed = InterruptedAt(error.reason, error.position, self._grant) if type(error) is InterruptedAt else None
+            self._spawn(self._admission.run_unary(self._method, self._request, self._call, resumed))
             return
         if isinstance(error, SynodError):
             error = self._admission.to_rpc_error(error)

@@ -22,6 +22,7 @@ from replica.client.errors import (
     TooLarge,
     Unsupported,
 )
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import REQUEST_TIMEOUT_S, Store
 from replica.kv import operations as kv
 from replica.kv.branches import BranchChooser, Outcomes, blocks_taken
@@ -34,6 +35,7 @@ from replica.rpc import RpcError, Status
 from . import errors, optimistic
 from .headers import Headers
 from .long_bounds import shorten_bounds
+from .positions import Committed, InterruptedAt, invalid_position
 from .ranges import to_etcd_revision
 from .responses import Body, EncodedResponse, MemoryTracker, ResponseTooLarge, build
 from .transaction_responses import TransactionResponse
@@ -162,6 +164,8 @@ class TransactionRunner:
                 await self._store.wait_applied(done.revision)
             oldest = min([done.revision - done.changed, *read_revisions])
             return await build(self._store, kind, oldest, steps, parsed.describe)
+        except Interrupted as error:
+            raise InterruptedAt(error.reason, Committed(done.revision, done.outcomes, done.changed)) from None
         except ResponseTooLarge as error:
             if not done.changed:
                 raise
@@ -175,6 +179,18 @@ class TransactionRunner:
                 raise
             # The write has taken effect, so the client must not receive an error that implies otherwise.
             raise errors.TIMED_OUT.error() from None
+
+    async def resume(
+        self, parsed: ParsedTransaction, position: Committed, grant: Grant | None, kind: type[Message]
+    ) -> EncodedResponse:
+        """Like `respond`, for a transaction that was committed through another member."""
+        shown = [each for each in parsed.permissions() if not isinstance(each, kv.Put)]
+        await self._store.authorize_read(grant, shown)
+        if position.revision > self._store.history.revision or len(position.outcomes) != len(parsed.native.forks):
+            raise invalid_position()
+        return await self.respond(
+            parsed, kv.NestedTransacted(position.revision, position.outcomes, position.changed), kind
+        )
 
 
 def summarize(done: kv.Transacted, outcomes: Outcomes) -> kv.NestedTransacted:

@@ -6,13 +6,20 @@ gateway's waiters and that library's can share a queue.
 A call that fails or is cancelled leaves the queue in the background. That may take effect much later, when the client
 has long repeated the call with the same lease, and holds the lock through the same key. So a call never deletes its
 key: it releases its claim on it (`replica.kv.claims`). Where it cannot, the key stays until its lease ends.
+
+A waiting call that moves keeps its one claim. The member at which it resumes only waits, and never releases that
+claim: the replica to which the client is connected does, because it alone knows whether the call has failed.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from copy import copy
 from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import Message
 
 from replica.client.errors import Overloaded, PermissionDenied, StorageFull, Unauthenticated, Unavailable
 from replica.client.session.connection import TrackedWrite
@@ -25,18 +32,16 @@ from replica.node.clients.access import SYSTEM_GRANT, Grant
 from . import errors
 from .alarms import Alarms
 from .lease import grant_random_id
+from .positions import InterruptedAt, Queued, invalid_position
 from .queue_view import range_of
 from .queue_waiters import QueueWaiters
-from .services import retrieve_exception
+from .services import Continuation, retrieve_exception
 
 SESSION_TTL_MS = 60_000
 """TTL of the lease that is granted for a caller without one."""
 
 RETRY_S: Final = 0.5
 """Delay before a refused release is sent again."""
-
-REPEAT_S: Final = 2.0
-"""How long an `Interrupted` call keeps its claim, so that it keeps its place when it is repeated at another member."""
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """How long a stopping replica tries to take its failed calls out of their queues. It may need an election."""
@@ -69,7 +74,7 @@ class WaitQueues:
         own_lease = 0
         if not lease:
             lease = own_lease = (await grant_random_id(self._store, SESSION_TTL_MS, grant)).lease
-        key = b"%s/%x" % (name, lease)
+        key = _key_of(name, lease)
         claim = kv.Transaction((kv.Compare(key, "exists", "=", 0),), (kv.Put(key, value, lease),), (kv.Get(key),))
         joining = self._store.write_tracked(claim, grant)
         try:
@@ -83,16 +88,33 @@ class WaitQueues:
                 joined = await joining.reply
             if not joined.succeeded and (adopted := joined.results[0].item).value != value:
                 await self._store.write(kv.Put(key, value, lease, adopted.mod_revision), grant)
-            entry = QueueEntry(key, _create_revision(joined), lease)
-            await self._wait(name, entry, self._store.authorizer.outlive_login(grant))
-        except (Exception, asyncio.CancelledError) as error:
-            delay_s = REPEAT_S if isinstance(error, Interrupted) and not own_lease else 0.0
-            leaving = asyncio.create_task(self._leave_after(delay_s, key, joining, own_lease))
-            self._leaving.add(leaving)
-            leaving.add_done_callback(self._leaving.discard)
-            leaving.add_done_callback(retrieve_exception)
+            position = Queued(lease, _create_revision(joined), bool(own_lease))
+            return await self._wait(name, position, self._store.authorizer.outlive_login(grant))
+        except InterruptedAt:
             raise
-        return entry
+        except (Exception, asyncio.CancelledError):
+            self._spawn(self._leave_once_joined(name, lease, joining, owns_lease=bool(own_lease)))
+            raise
+
+    def continuation(self, respond: Callable[[Any, QueueEntry], Message]) -> Continuation:
+        """Return the rest of a method whose request has a ``name`` and a ``lease``."""
+
+        async def resume(request: Any, position: Queued, grant: Grant | None) -> Message:
+            await self._store.authorize_read(grant, [range_of(request.name)])
+            if position.created > self._store.history.revision:
+                raise invalid_position()
+            return respond(request, await self._wait(request.name, position, grant))
+
+        def abandon(request: Any, position: Queued, delay_s: float) -> None:
+            self._spawn(self._leave(request.name, position, delay_s))
+
+        return Continuation(Queued, resume, abandon, _to_retry)
+
+    def _spawn(self, leave: Coroutine[Any, Any, None]) -> None:
+        leaving = asyncio.create_task(leave)
+        self._leaving.add(leaving)
+        leaving.add_done_callback(self._leaving.discard)
+        leaving.add_done_callback(retrieve_exception)
 
     async def close(self) -> None:
         """Let the calls that have been cancelled leave their queues."""
@@ -102,7 +124,15 @@ class WaitQueues:
             for task in unfinished:
                 task.cancel()
 
-    async def _wait(self, name: bytes, entry: QueueEntry, grant: Grant | None) -> None:
+    async def _wait(self, name: bytes, position: Queued, grant: Grant | None) -> QueueEntry:
+        entry = QueueEntry(_key_of(name, position.lease), position.created, position.lease)
+        try:
+            await self._wait_until_first(name, entry, grant)
+        except Interrupted as error:
+            raise InterruptedAt(error.reason, position, grant) from None
+        return entry
+
+    async def _wait_until_first(self, name: bytes, entry: QueueEntry, grant: Grant | None) -> None:
         await self._store.wait_applied(entry.created)
         waiters = self._waiters.get(name)
         if waiters is None or waiters.ended:
@@ -118,18 +148,19 @@ class WaitQueues:
         if current is None or current.create_revision != entry.created:
             raise errors.LEASE_NOT_FOUND.error()
 
-    async def _leave_after(self, delay_s: float, key: bytes, joining: TrackedWrite, own_lease: int) -> None:
+    async def _leave_once_joined(self, name: bytes, lease: int, joining: TrackedWrite, *, owns_lease: bool) -> None:
+        """Undo a call's join, once its outcome is known."""
+        joined = await asyncio.shield(joining.outcome)
+        created = _create_revision(joined) if isinstance(joined, kv.Transacted) else 0
+        await self._leave(name, Queued(lease, created, owns_lease), 0.0)
+
+    async def _leave(self, name: bytes, position: Queued, delay_s: float) -> None:
         if delay_s:
             await asyncio.sleep(delay_s)
-        await self._leave(key, joining, own_lease)
-
-    async def _leave(self, key: bytes, joining: TrackedWrite, own_lease: int) -> None:
-        """Undo a call's join, once its outcome is known. ``own_lease`` is one whose id no client has received."""
-        joined = await asyncio.shield(joining.outcome)
-        if own_lease:
-            await self._write_once(kv.RevokeLease(own_lease))
-        elif isinstance(joined, kv.Transacted) and self._store.engine.features.level >= LEVEL_8:
-            await self._write_once(kv.ReleaseClaim(key, _create_revision(joined)))
+        if position.owns_lease:
+            await self._write_once(kv.RevokeLease(position.lease))
+        elif position.created and self._store.engine.features.level >= LEVEL_8:
+            await self._write_once(kv.ReleaseClaim(_key_of(name, position.lease), position.created))
 
     async def _write_once(self, operation: kv.AnyOperation) -> None:
         """Send a write through any outage, but again only if it certainly had no effect."""
@@ -140,6 +171,17 @@ class WaitQueues:
                 if not isinstance(await asyncio.shield(write.outcome), Unavailable | Overloaded | StorageFull):
                     return
             await asyncio.sleep(RETRY_S)
+
+
+def _key_of(name: bytes, lease: int) -> bytes:
+    return b"%s/%x" % (name, lease)
+
+
+def _to_retry(request: Any, position: Queued) -> Any:
+    """Return the request that adopts the call's key."""
+    retry = copy(request)
+    retry.lease = position.lease
+    return retry
 
 
 def _create_revision(joined: Any) -> int:

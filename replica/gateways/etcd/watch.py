@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replica.client.errors import PermissionDenied
+from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, Range, WatchBatch, WatchEvent
 from replica.node.clients.access import Grant
@@ -199,18 +200,27 @@ class _WatchStream:
             if problem := self._interruption or self._store.engine.availability.watch_problem:
                 self._interruption = problem
                 return
-            match request.WhichOneof("request_union"):
-                case "create_request":
-                    await self._create(request.create_request)
-                case "cancel_request":
-                    self._cancel(request.cancel_request.watch_id)
-                case "progress_request":
-                    await self._request_progress()
+            try:
+                await self._handle(request)
+            except Interrupted as interruption:
+                self._interruption = interruption.reason
+                return
             self._handling = None
             self.wake()
 
+    async def _handle(self, request: pb.WatchRequest) -> None:
+        """Handle a request. If that raises `Interrupted`, it has had no effect."""
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                await self._create(request.create_request)
+            case "cancel_request":
+                self._cancel(request.cancel_request.watch_id)
+            case "progress_request":
+                await self._request_progress()
+
     async def _create(self, request: pb.WatchCreateRequest) -> None:
         await self._store.wait_for_acknowledged()
+        self._store.interruptions.check()
         id_, problem = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
         if request.range_end not in {b"", END} and (request.key or END) >= request.range_end:
@@ -252,14 +262,16 @@ class _WatchStream:
         )
         created = self._headers.encode(history.revision) + watch.encoded_id + _CREATED
         self._responses.append(SerializedMessage(pb.WatchResponse, created))
-        if request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted:
+        is_compacted = request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted
+        if is_compacted and not WatchRelay.is_resumed(request):
             self._end(id_, compacted=True)
         elif not (watch.spec.no_puts and watch.spec.no_deletes) and not interval.empty:  # else it has no events
-            self._open(watch)
+            self._open(watch, resumed=bool(is_compacted))
 
-    def _open(self, watch: _Watch) -> None:
+    def _open(self, watch: _Watch, *, resumed: bool = False) -> None:
+        stream, progress = self._client_stream, watch.progress
         self._source.open(
-            self._client_stream, watch.spec, from_compacted=True, progress=watch.progress, while_idle=watch.progress
+            stream, watch.spec, from_compacted=True, resumed=resumed, progress=progress, while_idle=progress
         )
 
     async def _request_progress(self) -> None:

@@ -182,14 +182,16 @@ class Watches:
         denied: tuple[wire.Code, str] | None = None,
         *,
         from_compacted: bool = False,
+        resumed: bool = False,
         progress: bool = True,
         while_idle: bool = False,
     ) -> None:
         """Open a watch, or reject it with ``denied``.
 
-        With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can. Without
-        ``progress`` it receives no progress notifications. With ``while_idle`` it receives them even if the revision
-        has not advanced, because etcd's clients take them as a sign of life.
+        With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can. One that is
+        ``resumed`` may start at any revision whose changes have not been garbage-collected. Without ``progress`` it
+        receives no progress notifications. With ``while_idle`` it receives them even if the revision has not advanced,
+        because etcd's clients take them as a sign of life.
         """
         watches = self._streams.get(stream, {})
         refusal = denied or self._refusal()
@@ -223,7 +225,8 @@ class Watches:
         watches[request.id] = watch
         self.count += 1
         self._metrics.watches_opened += 1
-        if first < history.compacted or (first == history.compacted and not from_compacted):
+        is_compacted = first < history.compacted or (first == history.compacted and not from_compacted)
+        if is_compacted and not (resumed and history.has_changes_after(first - 1)):
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
             stream.wake()
             return

@@ -54,6 +54,9 @@ class AuthClient:
         if not applied():
             engine.loop.wake()  # a follower defers applying while nothing waits for it
             await engine.loop.until_timeout(applied, timeout_s)
+        if not applied() and engine.loop.sync_stall_s() >= timeout_s / 2 and not engine.availability.fault:
+            # The replica will soon either catch up or step down, and then its callers move instead of failing.
+            await engine.loop.until_timeout(applied, WRITE_TIMEOUT_S - timeout_s)
         if not applied():
             raise Unavailable("timed out waiting for this replica to catch up with the leader")
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final
 
 from replica.kv.machine import GC_WRITES_PER_COMMIT
@@ -39,6 +40,11 @@ COLLECTED_BATCHES_MAX: Final = 4
 PINNED_PAUSE_S: Final = 0.1
 """Polling interval of garbage collection while running reads pin old revisions."""
 
+COLLECTION_DELAY_S: Final = 10.0
+"""How long a gateway's replica keeps what was compacted, unless it is asked to collect it or is short of space. A watch
+that moves here from a stalled or cut-off member is behind by the time that it took to notice that.
+"""
+
 JITTER_MIN: Final = 0.75
 """Each checkpoint's thresholds are scaled by a random factor from this to 1. Replicas apply the same commands at the
 same time, so without jitter a majority would stall together.
@@ -68,6 +74,8 @@ class Checkpointer:
         self._learner_bytes = 0
         self._checkpointing = False
         self._collecting = asyncio.Lock()
+        self._compactions: deque[tuple[float, int]] = deque()
+        """The compacted revisions whose collection is delayed, each after the time at which it was first seen."""
         self._snapshot_in: float = 0
         self._snapshot_at_bytes: float = 0
 
@@ -115,19 +123,34 @@ class Checkpointer:
             self._checkpointing = False
         if not self._collecting.locked():
             with suppress(NodeFailure):  # the replica has stopped, or a snapshot has replaced the garbage
-                await self.collect_garbage()
+                await self.collect_garbage(delayed=True)
             if not engine.loop.halted and self._disk.storage.needs_compaction:
                 self._consider_snapshot()  # no further write may trigger it
 
-    async def collect_garbage(self) -> None:
-        """Wait until everything compacted so far is removed from the state. Raises `NodeFailure`."""
+    def _due_compaction(self) -> int:
+        """Return the latest compacted revision whose `COLLECTION_DELAY_S` has passed."""
+        engine, seen, now = self._engine, self._compactions, asyncio.get_running_loop().time()
+        compacted = engine.state.machine.compacted
+        may_receive_watches = engine.config.etcd.enabled and len(engine.driver.configuration.members) > 1
+        if not may_receive_watches or engine.availability.nearly_full():
+            return compacted
+        if not seen or seen[-1][1] != compacted:
+            seen.append((now, compacted))
+        while len(seen) > 1 and now - seen[1][0] >= COLLECTION_DELAY_S:
+            seen.popleft()
+        return min(compacted, seen[0][1]) if now - seen[0][0] >= COLLECTION_DELAY_S else 0
+
+    async def collect_garbage(self, *, delayed: bool = False) -> None:
+        """Wait until everything compacted so far, or what is due, is removed from the state. Raises `NodeFailure`."""
         engine = self._engine
         if engine.state.ordered is None:
             return
-        compacted = engine.state.machine.compacted
+        compacted = self._due_compaction() if delayed else engine.state.machine.compacted
         try:
             async with self._collecting:
-                await self._collect_up_to(compacted)
+                history = engine.state.history
+                with history.pinned(max(compacted, history.gc_floor)) if delayed else nullcontext():
+                    await self._collect_up_to(compacted)
         finally:
             # Continue later if there was another compaction or the caller was cancelled.
             stopping = engine.loop.halted or Condition.STOPPING in engine.availability

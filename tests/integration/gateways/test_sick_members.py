@@ -12,7 +12,7 @@ from deploy.security.certificates import CertificateAuthority
 from replica.gateways.etcd.admission import REQUIRE_LEADER
 from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin, Readiness
 from replica.gateways.etcd.forwarding.upstreams import Upstreams
-from replica.gateways.etcd.services import StreamLogin
+from replica.gateways.etcd.services import CallLogin
 from replica.kv.auth.records import Principal, Proof
 from replica.node.availability import Availability, Condition
 from replica.node.maintenance import housekeeping
@@ -126,7 +126,7 @@ async def test_forwarding_bypasses_no_protection(tmp_path, case):
 
 @pytest.mark.heavy
 async def test_an_uncertified_newcomer_cannot_vouch_for_a_user(tmp_path):
-    login = StreamLogin(Principal(Proof.CERTIFICATE, "root").encode())
+    login = CallLogin(Principal(Proof.CERTIFICATE, "root").encode())
     header = CallHeader(Origin("test", ()), "etcdserverpb.Maintenance/Snapshot", [], "root", "", 0, login)
     async with (
         nodes(tmp_path, 1, etcd__enabled=True) as cluster,

@@ -16,7 +16,7 @@ from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import TOKEN_FIELDS
 from replica.gateways.etcd.responses import Body, EncodedResponse, ResponseTooLarge
-from replica.gateways.etcd.services import JOINED_BYTES_MAX, Caller, Method, SerializedMessage, StreamLogin
+from replica.gateways.etcd.services import JOINED_BYTES_MAX, Caller, CallState, Method, SerializedMessage
 from replica.gateways.store import Store
 from replica.node.response_budget import Reservation
 from replica.rpc import Channel, Metadata, RpcError, Status
@@ -25,7 +25,7 @@ from replica.transport import Transport
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.transport.security import common_name
 
-from .protocol import ANSWERED, DECLINED, FORWARD, RESPONSE_HEAD, CallHeader
+from .protocol import ANSWERED, DECLINED, FORWARD, HANDOVER, POSITION_FIELD, RESPONSE_HEAD, RESUME, CallHeader
 from .upstreams import Upstreams
 
 FORWARDED_FIELDS: Final = TOKEN_FIELDS | {errors.GO_CLIENT_FIELD}
@@ -34,23 +34,32 @@ RETURN_DELAY_S: Final = 0.1
 """The time that the upstream gets to answer a stream's last request, on a LAN."""
 
 
+class ResumeUnsupported(Interrupted):
+    """The upstream runs release 0.10, which serves only whole calls."""
+
+
 class ForwardingClient:
-    """Makes calls at other members. They raise `Interrupted` if they may be repeated elsewhere, and else `RpcError`."""
+    """Makes calls at other members. They raise `Interrupted` if they may go on elsewhere, and else `RpcError`."""
 
     def __init__(self, store: Store, peers: Transport, upstreams: Upstreams) -> None:
         self._store = store
         self._peers = peers
         self._upstreams = upstreams
         self._movable: dict[_UpstreamCall, tuple[ReplicaId, Message | None]] = {}
-        """The streams that have a relay, each with its upstream and its `Relay.checkpoint`."""
-        upstreams.on_change = self._recall_streams
+        """The resumed calls and the streams with a relay, each with its upstream and its `Relay.checkpoint`."""
 
-    async def call(self, peer: ReplicaId, method: Method, request: Message, caller: Caller) -> EncodedResponse:
-        """Make a unary call. A large response counts towards this replica's memory budget too."""
-        budget = self._store.engine.responses
-        with self._open(peer, method, caller, StreamLogin()) as upstream:
+    async def call(
+        self, peer: ReplicaId, method: Method, request: Message, caller: Caller, state: CallState | None
+    ) -> EncodedResponse:
+        """Make or resume a unary call. A large response counts towards this replica's memory budget too.
+
+        A position that the upstream hands back is put into ``state``. Without that, the upstream hands none back.
+        """
+        budget, resumes = self._store.engine.responses, state is not None and state.position is not None
+        with self._open(peer, method, caller, state, resumes=resumes) as upstream:
             upstream.send(request)
-            upstream.call.half_close()
+            if resumes:
+                self._movable[upstream] = peer, None
             size = await upstream.read_size()
             if size is None:
                 raise errors.TIMED_OUT.error()
@@ -67,11 +76,11 @@ class ForwardingClient:
         return EncodedResponse(_response_type(method), body, reservation, deadline)
 
     async def stream(
-        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, login: StreamLogin
+        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState, *, resumes: bool
     ) -> AsyncGenerator[SerializedMessage]:
         """Make a streaming call."""
         kind = _response_type(method)
-        with self._open(peer, method, caller, login) as upstream:
+        with self._open(peer, method, caller, state, resumes=resumes) as upstream:
             sender = asyncio.create_task(upstream.send_all(request if method.takes_stream else _only(request)))
             if method.relay is not None:
                 self._movable[upstream] = peer, method.relay.checkpoint
@@ -79,15 +88,17 @@ class ForwardingClient:
                 while (size := await upstream.read_size()) is not None:
                     yield SerializedMessage(kind, b"".join((await upstream.read_body(size)).chunks))
             finally:
-                self._movable.pop(upstream, None)
                 sender.cancel()
                 await asyncio.wait([sender])
 
     @contextmanager
-    def _open(self, peer: ReplicaId, method: Method, caller: Caller, login: StreamLogin) -> Iterator[_UpstreamCall]:
+    def _open(
+        self, peer: ReplicaId, method: Method, caller: Caller, state: CallState | None, *, resumes: bool
+    ) -> Iterator[_UpstreamCall]:
         if not self._peers.reaches(peer):
             self._upstreams.lost(peer)
             raise Interrupted(f"replica {peer} is no longer reachable")
+        takes_position, state = state is not None, state or CallState()
         header = CallHeader(
             self._upstreams.origin,
             f"{method.service}/{method.name}",
@@ -95,32 +106,40 @@ class ForwardingClient:
             common_name(caller.auth),
             caller.peer,
             self._store.acknowledged,
-            login,
+            state.login,
+            state.position,
+            takes_position,
         )
         with self._upstreams.channel(peer) as channel:
-            upstream = _UpstreamCall(self._store, channel, self._peers.introduction(), repeatable=method.streams)
+            path, metadata = RESUME if resumes else FORWARD, self._peers.introduction()
+            upstream = _UpstreamCall(self._store, channel, path, metadata, state, repeatable=resumes or method.streams)
             try:
                 upstream.call.send(msgspec.msgpack.encode(header))
                 yield upstream
             finally:
+                self._movable.pop(upstream, None)
                 upstream.call.cancel()
                 if upstream.lost:
                     self._upstreams.lost(peer)
 
-    def _recall_streams(self) -> None:
-        """Interrupt the streams at former upstreams, so that the router places them again."""
+    def recall(self) -> None:
+        """Interrupt the movable calls at former upstreams, so that the router places them again."""
         for upstream, (peer, checkpoint) in self._movable.items():
             if peer != self._upstreams.current:
                 if checkpoint is not None:
                     upstream.send(checkpoint)
                 delay_s = self._store.engine.link_monitor.health[peer].timeout_s(RETURN_DELAY_S)
-                asyncio.get_running_loop().call_later(delay_s, upstream.fail, Interrupted("the stream moves"))
+                asyncio.get_running_loop().call_later(delay_s, upstream.fail, Interrupted("the call moves"))
 
 
 class _UpstreamCall:
-    """One call to `FORWARD`, and its `Receiver`."""
+    """One call to `FORWARD` or `RESUME`, and its `Receiver`."""
 
-    def __init__(self, store: Store, channel: Channel, metadata: Metadata, *, repeatable: bool) -> None:
+    def __init__(
+        self, store: Store, channel: Channel, path: str, metadata: Metadata, state: CallState, *, repeatable: bool
+    ) -> None:
+        self._path = path
+        self._state = state
         self._store = store
         self._channel = channel
         self._repeatable = repeatable
@@ -129,7 +148,7 @@ class _UpstreamCall:
         self._error: Exception | None = None
         self.lost = False
         """The upstream has declined the call, or the connection has failed."""
-        self.call = channel.open(FORWARD, self, metadata=metadata)
+        self.call = channel.open(path, self, metadata=metadata)
 
     def send(self, request: Message) -> None:
         data = request.SerializeToString()
@@ -179,7 +198,10 @@ class _UpstreamCall:
         return message
 
     def message(self, data: bytes, /) -> None:
-        self._inbox.put(self.call, data)
+        if data == HANDOVER:
+            self.call.send(HANDOVER)
+        else:
+            self._inbox.put(self.call, data)
 
     def half_closed(self) -> None: ...
 
@@ -188,6 +210,10 @@ class _UpstreamCall:
     def ended(self, status: Status, details: str, trailers: Metadata, /) -> None:
         if ANSWERED in trailers:
             self._error = RpcError(status, details)
+        elif (handed := dict(trailers).get(POSITION_FIELD)) is not None:
+            self.lost, self._error = True, self._take_position(handed, details)
+        elif status is Status.UNIMPLEMENTED and self._path == RESUME:
+            self._error = ResumeUnsupported(details)
         elif status is not Status.OK:
             self.lost = True
             # `refused` is about the channel's last connection, which is this call's only if that never opened.
@@ -195,6 +221,17 @@ class _UpstreamCall:
             had_no_effect = DECLINED in trailers or status is Status.UNIMPLEMENTED or never_sent
             self._error = Interrupted(details) if had_no_effect or self._repeatable else errors.TIMED_OUT.error()
         self._inbox.close()
+
+    def _take_position(self, encoded: str | bytes, reason: str) -> Exception:
+        """Update the call's state at once, so that its write is undone even if its reader was just cancelled."""
+        try:
+            handed = msgspec.json.decode(encoded, type=CallState)
+        except msgspec.DecodeError:
+            handed = CallState()
+        if handed.position is None:
+            return errors.TIMED_OUT.error()
+        self._state.login, self._state.position = handed.login, handed.position
+        return Interrupted(reason)
 
 
 async def _only(request: Message) -> AsyncIterator[Message]:

@@ -1,10 +1,16 @@
-"""The two methods with which gateways forward calls, on the peer listener.
+"""The methods with which gateways forward calls, on the peer listener.
 
 `CHECK` takes an `Origin` and returns a `Readiness`. `FORWARD` takes a `CallHeader`, and then the call's requests. Each
 response comes as `RESPONSE_HEAD` and its bytes, in as many messages as it needs. The trailers say whether the final
 status is meant for the client. Structs are MessagePack maps, so fields with defaults can be added.
 
-A member without the gateway, or of a release before 0.10, answers ``UNIMPLEMENTED``. So no feature level is needed.
+`RESUME` is like `FORWARD`, for a call that continues from a position. Release 0.10 would ignore a position in the
+header of `FORWARD`, and write again. A member answers ``UNIMPLEMENTED`` to a method that its release lacks, and to all
+of them if it has no gateway. So no feature level is needed.
+
+An upstream that is interrupted after a call's write hands the position back. With it goes the duty to undo the write
+if the call fails, which two replicas must never both have. So the upstream sends `HANDOVER`, and keeps that duty unless
+the origin answers with the same. The origin takes it on only with the trailer `POSITION_FIELD`.
 """
 
 from __future__ import annotations
@@ -15,11 +21,13 @@ from typing import Final
 
 import msgspec
 
-from replica.gateways.etcd.services import StreamLogin
+from replica.gateways.etcd.positions import Position
+from replica.gateways.etcd.services import CallLogin
 
 SERVICE: Final = "synod.v1.EtcdForwarding"
 CHECK: Final = f"/{SERVICE}/Check"
 FORWARD: Final = f"/{SERVICE}/Forward"
+RESUME: Final = f"/{SERVICE}/Resume"
 
 RESPONSE_HEAD: Final = struct.Struct(">QQ")
 """The size of a response, and the upstream's `Store.acknowledged`."""
@@ -31,6 +39,11 @@ ANSWERED: Final = ("synod-outcome", "answered")
 
 DECLINED: Final = ("synod-outcome", "declined")
 """A trailer: the upstream cannot serve the call, which may be repeated elsewhere."""
+
+HANDOVER: Final = b""
+
+POSITION_FIELD: Final = "synod-position"
+"""A trailer: the call's `CallState`, as JSON. The call must be resumed, and not repeated."""
 
 
 class Readiness(Enum):
@@ -61,4 +74,8 @@ class CallHeader(msgspec.Struct, frozen=True):
     peer: str
     acknowledged: int
     """The origin's `Store.acknowledged`, so that a client reads its own writes across the move."""
-    login: StreamLogin
+    login: CallLogin
+    position: Position | None = None
+    """Only for `RESUME`."""
+    takes_position: bool = False
+    """The origin answers `HANDOVER`."""

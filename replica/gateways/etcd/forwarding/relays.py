@@ -28,6 +28,12 @@ FIRST_WATCH: Final = -(1 << 63)
 LAST_RESPONSE_FIELD: Final = 1000
 """A field that etcd's `LeaderRequest` does not have. It holds the revisions of the observer's last response."""
 
+WANTS_POSITIONS_FIELD: Final = 1001
+"""Another such field. The observer is a relay, which keeps responses without a key from its client."""
+
+RESUMED_FIELD: Final = 1000
+"""A field that etcd's `WatchCreateRequest` does not have. The watch has moved, and may be behind a compaction."""
+
 _PROGRESS_REQUEST: Final = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
 
 
@@ -36,16 +42,17 @@ class KeepAliveRelay:
 
     checkpoint: ClassVar[Message | None] = None
     cancellable: ClassVar[bool] = True
+    needs_resume = False
 
     def __init__(self, requests: AsyncIterator[pb.LeaseKeepAliveRequest]) -> None:
         self._requests = requests
-        self._unanswered: deque[pb.LeaseKeepAliveRequest] = deque()
+        self._unanswered: deque[int] = deque()
 
     async def begin(self, *, forwarded: bool) -> AsyncIterator[pb.LeaseKeepAliveRequest]:
-        for request in list(self._unanswered):
-            yield request
+        for lease in list(self._unanswered):
+            yield pb.LeaseKeepAliveRequest(ID=lease)
         async for request in self._requests:
-            self._unanswered.append(request)
+            self._unanswered.append(request.ID)
             yield request
 
     def translate(self, response: Any) -> Sequence[Any]:
@@ -56,7 +63,7 @@ class KeepAliveRelay:
 
 
 class ObserveRelay:
-    """Continues the observation of an election after the last value that the client has received."""
+    """Continues the observation of an election after the last value or vacancy that it has seen."""
 
     checkpoint: ClassVar[Message | None] = None
     cancellable: ClassVar[bool] = False
@@ -64,28 +71,34 @@ class ObserveRelay:
     def __init__(self, request: election_pb2.LeaderRequest) -> None:
         self._name = request.name
         self._last = election_pb2.LeaderResponse()
+        self.needs_resume = False
 
     def begin(self, *, forwarded: bool) -> election_pb2.LeaderRequest:
         request = election_pb2.LeaderRequest(name=self._name)
+        _add_field(request, WANTS_POSITIONS_FIELD)
         if last := self._last.SerializeToString():
-            request.MergeFromString(field_tag(LAST_RESPONSE_FIELD) + varint(len(last)) + last)
+            _add_field(request, LAST_RESPONSE_FIELD, last)
         return request
 
     @staticmethod
     def last_response(request: election_pb2.LeaderRequest) -> election_pb2.LeaderResponse | None:
         """Return the response after which a request continues, if it does."""
-        fields: Any = UnknownFieldSet(request)  # its stubs lack the iteration
-        for each in fields:
-            if each.field_number == LAST_RESPONSE_FIELD and isinstance(each.data, bytes):
-                with suppress(DecodeError):
-                    return election_pb2.LeaderResponse.FromString(each.data)
+        if (data := _find_field(request, LAST_RESPONSE_FIELD)) is not None:
+            with suppress(DecodeError):
+                return election_pb2.LeaderResponse.FromString(data)
         return None
+
+    @staticmethod
+    def wants_positions(request: election_pb2.LeaderRequest) -> bool:
+        """Return True if the request comes from a relay that understands responses without a key."""
+        return _find_field(request, WANTS_POSITIONS_FIELD) is not None
 
     def translate(self, response: Any) -> Sequence[Any]:
         if isinstance(response, SerializedMessage):
             response = election_pb2.LeaderResponse.FromString(response.data)
         self._last.header.revision, self._last.kv.mod_revision = response.header.revision, response.kv.mod_revision
-        return (response,)
+        self.needs_resume = not response.kv.mod_revision  # release 0.10 takes a vacancy for a compaction
+        return (response,) if response.kv.key else ()
 
     def interrupted(self, interruption: Interrupted) -> None: ...
 
@@ -119,10 +132,11 @@ class WatchRelay:
 
     checkpoint: ClassVar[Message | None] = _PROGRESS_REQUEST
     cancellable: ClassVar[bool] = False
+    needs_resume = False
 
     def __init__(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
         self._requests = requests
-        self._tracking = False
+        self._tracking = self._forwarded = False
         self._positions = WatchPositions()
         self._recreating: deque[int] = deque()
         self._fragments: list[pb.WatchResponse] = []
@@ -132,8 +146,14 @@ class WatchRelay:
 
     def begin(self, *, forwarded: bool) -> AsyncIterator[pb.WatchRequest]:
         self._tracking |= forwarded
+        self._forwarded = forwarded
         self._recreating, self._fragments = deque(self._positions.watches), []
         return self._replay() if self._tracking else self._requests
+
+    @staticmethod
+    def is_resumed(request: pb.WatchCreateRequest) -> bool:
+        """Return True if a relay has sent the request for a watch that it moves."""
+        return _find_field(request, RESUMED_FIELD) is not None
 
     def interrupted(self, interruption: Interrupted) -> None:
         if not isinstance(interruption, WatchesInterrupted) or interruption.positions is None:
@@ -146,7 +166,9 @@ class WatchRelay:
     async def _replay(self) -> AsyncIterator[pb.WatchRequest]:
         positions = self._positions
         for id_, watch in list(positions.watches.items()):
-            yield _to_create_request(id_, watch)
+            recreation = self._to_create_request(id_, watch)
+            _add_field(recreation.create_request, RESUMED_FIELD)
+            yield recreation
         if positions.owes_progress:
             yield _PROGRESS_REQUEST
         while True:
@@ -174,7 +196,7 @@ class WatchRelay:
             id_ = request.create_request.watch_id
             while not id_ and positions.next_id in positions.watches:
                 positions.next_id += 1
-            return _to_create_request(id_ or positions.next_id, request.create_request)
+            return self._to_create_request(id_ or positions.next_id, request.create_request)
         if request.HasField("cancel_request") and (id_ := request.cancel_request.watch_id) in positions.watches:
             return pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=id_ or FIRST_WATCH))
         return None
@@ -245,9 +267,21 @@ class WatchRelay:
         if (watch := self._positions.watches.get(id_)) is not None:
             watch.start_revision = max(watch.start_revision, received + 1)
 
+    def _to_create_request(self, id_: int, watch: pb.WatchCreateRequest) -> pb.WatchRequest:
+        """At an upstream, progress notifications keep the position of a quiet watch ahead of compactions.
 
-def _to_create_request(id_: int, watch: pb.WatchCreateRequest) -> pb.WatchRequest:
-    """Progress notifications keep the position of a quiet watch ahead of compactions."""
-    watch = copy(watch)
-    watch.watch_id, watch.progress_notify = id_ or FIRST_WATCH, True
-    return pb.WatchRequest(create_request=watch)
+        This replica needs none, since it hands over the positions when the stream leaves.
+        """
+        watch = copy(watch)
+        watch.watch_id, watch.progress_notify = id_ or FIRST_WATCH, watch.progress_notify or self._forwarded
+        return pb.WatchRequest(create_request=watch)
+
+
+def _add_field(message: Message, number: int, data: bytes = b"") -> None:
+    """Add a field that the message's type does not have. A member that does not know it ignores it."""
+    message.MergeFromString(field_tag(number) + varint(len(data)) + data)
+
+
+def _find_field(message: Message, number: int) -> bytes | None:
+    fields: Any = UnknownFieldSet(message)  # its stubs lack the iteration
+    return next((each.data for each in fields if each.field_number == number and isinstance(each.data, bytes)), None)

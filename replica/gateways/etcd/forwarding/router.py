@@ -2,12 +2,15 @@
 
 Without an upstream, a replica that is only cut off or catching up serves what it can. One with a fault holds the call
 for `HOLD_S`, and then reports the fault.
+
+A call that has written moves with its position (`replica.gateways.etcd.positions`) and its login, and a stream with its
+relay. Such a call waits up to `REQUEST_TIMEOUT_S` for a member that can resume it, which may be this replica again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Container, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
@@ -16,13 +19,14 @@ from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import REOPEN_INTERVAL_S, REQUIRE_LEADER, AdmissionController
-from replica.gateways.etcd.services import Caller, Method, StreamLogin
-from replica.gateways.store import Store
+from replica.gateways.etcd.positions import Committed, InterruptedAt
+from replica.gateways.etcd.services import Caller, CallState, Method
+from replica.gateways.store import REQUEST_TIMEOUT_S, Store
 from replica.node.availability import Condition
 from replica.rpc import RpcError, Status
 from replica.transport import Transport
 
-from .client import ForwardingClient
+from .client import ForwardingClient, ResumeUnsupported
 from .upstreams import Upstreams
 
 HOLD_S: Final = 2.0
@@ -49,13 +53,18 @@ class Router:
         self.forwarded_calls = 0
         """The unary calls that run at another member, and the calls that wait for one."""
         self._availability.on_set = self._on_condition
+        self._upstreams.on_change = self._on_upstream
+        store.interruptions.has_upstream = lambda: bool(self._upstreams.current)
 
     def _on_condition(self) -> None:
         if self._availability.watch_problem and Condition.STOPPING not in self._availability:
             self._upstreams.start()
-            if self._availability.fault:
-                self._store.interrupt()
+            self._store.interrupt()
             self._admission.interrupt_streams()
+
+    def _on_upstream(self) -> None:
+        self._store.interrupt()
+        self._client.recall()
 
     @property
     def _has_no_leader(self) -> bool:
@@ -98,28 +107,66 @@ class Router:
             raise errors.NO_LEADER.error()
         return HERE
 
-    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
+    async def _place_resumed(self, caller: Caller, unable: Container[ReplicaId]) -> ReplicaId:
+        """Like `_place`, for a call that continues from a position, which the members in ``unable`` cannot do."""
+        upstreams, deadline = self._upstreams, self._clock() + REQUEST_TIMEOUT_S
+        if self._availability.watch_problem:
+            upstreams.start()
+        while self._store.forwarding:
+            if upstreams.current and upstreams.current not in unable:
+                return upstreams.current
+            if upstreams.searched and self._has_no_leader and REQUIRE_LEADER in caller.metadata:
+                raise errors.NO_LEADER.error()
+            if self._clock() >= deadline:
+                raise Unavailable(self._availability.watch_problem or "the replica is catching up")
+            with self._count_forwarded():
+                await upstreams.wait_for_check()
+        return HERE
+
+    def _is_stranded(self, method: Method, *, was_last_resort: bool) -> bool:
+        """Return True if an interrupted call has nowhere to go: it ran here for want of an upstream, and has none."""
+        return was_last_resort and (method.local or not self._upstreams.current)
+
+    async def run_unary(
+        self, method: Method, request: Any, caller: Caller, interruption: InterruptedAt | None = None
+    ) -> Any:
         """Return a call's response. Raises `RpcError`."""
-        began = self._clock()
+        began, state = self._clock(), CallState()
+        if interruption is not None:
+            self._admission.record_position(state, interruption)
         self._store.engine.listeners.enter_call(caller.local)
         try:
-            while True:
-                peer = await self._place(method, caller)
-                is_last_resort = peer == HERE and bool(self._availability.watch_problem)
-                try:
-                    if peer == HERE:
-                        return await self._admission.run_unary(method, request, caller)
-                    return await self._forward(peer, method, request, caller)
-                except Interrupted:
-                    if is_last_resort:
-                        raise
-        except SynodError as error:
+            return await self._move_unary(method, request, caller, state)
+        except asyncio.CancelledError:
+            method.abandon(request, state)
+            raise
+        except (RpcError, SynodError) as error:
+            method.abandon(request, state)
+            if isinstance(state.position, Committed) and state.position.changed:
+                raise errors.after_write(error) from None
+            if isinstance(error, RpcError):
+                raise
             if method.open:  # the Go client logs in whenever it reopens a stream
                 raise await self._to_stream_error(error, caller, began) from None
             if isinstance(error, Unavailable) and self._availability.fault:
                 await asyncio.sleep(began + RETRY_PAUSE_S - self._clock())
                 raise errors.to_rpc_error(error) from None  # the fault says more than "no leader"
             raise self.to_rpc_error(error) from None
+
+    async def _move_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
+        unable: set[ReplicaId] = set()
+        while True:
+            peer = await (self._place_resumed(caller, unable) if state.position else self._place(method, caller))
+            is_last_resort = peer == HERE and bool(self._availability.watch_problem)
+            try:
+                if peer == HERE:
+                    return await self._admission.run_unary(method, request, caller, state)
+                return await self._forward(peer, method, request, caller, state)
+            except ResumeUnsupported:
+                unable.add(peer)
+            except Interrupted:
+                if state.position is None and self._is_stranded(method, was_last_resort=is_last_resort):
+                    raise
 
     @contextmanager
     def _count_forwarded(self) -> Iterator[None]:
@@ -129,9 +176,15 @@ class Router:
         finally:
             self.forwarded_calls -= 1
 
-    async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller) -> Any:
+    async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
         with self._count_forwarded():
-            response = await self._client.call(peer, method, request, caller)
+            try:
+                response = await self._client.call(peer, method, request, caller, state)
+            except ResumeUnsupported:
+                if method.continuation is None or method.continuation.to_retry is None:
+                    raise
+                retry = method.continuation.to_retry(request, state.position)
+                response = await self._client.call(peer, method, retry, caller, None)
         if method.localize is None:
             return response
         try:
@@ -141,36 +194,40 @@ class Router:
 
     async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Yield a stream's responses. Raises `RpcError`."""
-        began, login, responded = self._clock(), StreamLogin(), False
+        began, state, responded = self._clock(), CallState(), False
+        unable: set[ReplicaId] = set()
         relay = None if method.relay is None else method.relay(request)
         try:
             while True:
-                peer = await self._place(method, caller)
+                resumes = relay is not None and relay.needs_resume
+                peer = await (self._place_resumed(caller, unable) if resumes else self._place(method, caller))
                 is_last_resort = peer == HERE and bool(self._availability.watch_problem)
                 attempt = request if relay is None else relay.begin(forwarded=peer != HERE)
                 try:
-                    async with aclosing(self._open(peer, method, attempt, caller, login)) as responses:
+                    async with aclosing(self._open(peer, method, attempt, caller, state, resumes=resumes)) as responses:
                         async for response in responses:
                             responded = True
                             for message in (response,) if relay is None else relay.translate(response):
                                 yield message
+                except ResumeUnsupported:
+                    unable.add(peer)
                 except Interrupted as interruption:
-                    if is_last_resort or (relay is None and responded):
+                    if self._is_stranded(method, was_last_resort=is_last_resort) or (relay is None and responded):
                         raise
                     if relay is not None:
                         relay.interrupted(interruption)
-                    login.resumed = responded
+                    state.login.resumed = responded
                 else:
                     return
         except (RpcError, SynodError) as error:
             raise await self._to_stream_error(error, caller, began) from None
 
     def _open(
-        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, login: StreamLogin
+        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState, *, resumes: bool
     ) -> AsyncGenerator[Any]:
         if peer == HERE:
-            return self._admission.run_stream(method, request, caller, login)
-        return self._client.stream(peer, method, request, caller, login)
+            return self._admission.run_stream(method, request, caller, state.login)
+        return self._client.stream(peer, method, request, caller, state, resumes=resumes)
 
     async def _to_stream_error(self, error: RpcError | SynodError, caller: Caller, began: float) -> RpcError:
         """Convert an error. Delay one after which the client tries again until `REOPEN_INTERVAL_S` after ``began``.

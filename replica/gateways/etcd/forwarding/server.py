@@ -1,8 +1,8 @@
 """The upstream's end of a forwarded call: authorizes the origin, and serves the call as its client's.
 
-A password or a token is verified here. For the client's certificate and address there is only the origin's word, which
-counts if the origin is a member, or has a replica's certificate. A replica that waits to join without peer TLS has
-neither, so its clients count as having its own address, and no certificate.
+A password or a token is verified here. For the client's certificate, address and earlier login there is only the
+origin's word, which counts if the origin is a member, or has a replica's certificate. A replica that waits to join
+without peer TLS has neither, so its clients count as having its own address, and nothing but their token.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import aclosing
-from typing import Any, TypeVar
+from contextlib import aclosing, suppress
+from typing import Any, Final, TypeVar
 
 import grpc
 import msgspec
@@ -22,7 +22,7 @@ from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import AdmissionController
 from replica.gateways.etcd.responses import EncodedResponse
-from replica.gateways.etcd.services import CallerInfo, Method, StreamLogin, serialize
+from replica.gateways.etcd.services import CallerInfo, CallLogin, CallState, Method, serialize
 from replica.gateways.store import Store
 from replica.node.availability import Condition
 from replica.node.config.shared import missing_protections
@@ -31,9 +31,23 @@ from replica.rpc.handlers import Context
 from replica.transport import introduced
 from replica.transport.security import certified
 
-from .protocol import ANSWERED, CHUNK_BYTES, DECLINED, RESPONSE_HEAD, SERVICE, CallHeader, Origin, Readiness
+from .protocol import (
+    ANSWERED,
+    CHUNK_BYTES,
+    DECLINED,
+    HANDOVER,
+    POSITION_FIELD,
+    RESPONSE_HEAD,
+    SERVICE,
+    CallHeader,
+    Origin,
+    Readiness,
+)
 
 T = TypeVar("T")
+
+HANDOVER_TIMEOUT_S: Final = 2.0
+"""For the origin's answer to `HANDOVER`. If it takes no positions, it has this long to retry and keep its place."""
 
 
 class ForwardingServer:
@@ -62,6 +76,7 @@ class ForwardingServer:
         handlers: dict[str, Any] = {
             "Check": grpc.unary_unary_rpc_method_handler(check),
             "Forward": grpc.stream_stream_rpc_method_handler(forward),
+            "Resume": grpc.stream_stream_rpc_method_handler(forward),
         }
         server.add_registered_method_handlers(SERVICE, handlers)
 
@@ -97,42 +112,54 @@ class ForwardingServer:
             raise _refusal(f"the caller has no certificate of replica {replica}")
         return False
 
-    def _admit(self, call: Call, header: CallHeader) -> tuple[Method, CallerInfo, StreamLogin]:
+    def _admit(self, call: Call, header: CallHeader) -> tuple[Method, CallerInfo, CallLogin]:
         if self._readiness() is Readiness.UNAVAILABLE or header.method not in self._methods:
             raise RpcError(Status.UNAVAILABLE, f"replica {self._engine.config.replica} cannot serve the call either")
         method = self._methods[header.method]
         if not self._authorize(call, header.origin):
-            return method, CallerInfo(header.metadata, {}, call.peer), StreamLogin(resumed=header.login.resumed)
+            return method, CallerInfo(header.metadata, {}, call.peer), CallLogin(resumed=header.login.resumed)
         self._store.acknowledged = max(self._store.acknowledged, header.acknowledged)
         certificate = {"x509_common_name": [header.certificate.encode()]} if header.certificate else {}
         return method, CallerInfo(header.metadata, certificate, header.peer), header.login
 
     async def _forward(self, messages: AsyncIterator[bytes], context: Context) -> None:
         try:
-            method, caller, login = self._admit(context.call, _decode(await anext(messages, b""), CallHeader))
+            header = _decode(await anext(messages, b""), CallHeader)
+            method, caller, login = self._admit(context.call, header)
         except RpcError as error:
             raise RpcError(error.status, error.details(), (DECLINED,)) from None
+        state = CallState(login, header.position)
+        request: Any = None
         try:
             if method.takes_stream:
-                request: Any = (_parse(method, message) async for message in messages)
+                request = (_parse(method, message) async for message in messages)
             else:
                 request = _parse(method, await anext(messages, b""))
             if not method.streams:
-                await self._serve_unary(method, request, caller, context)
+                await self._serve_unary(method, request, caller, state, context)
                 return
             async with aclosing(self._admission.run_stream(method, request, caller, login)) as responses:
                 async for response in responses:
                     await self._send(deque([serialize(response)]), context)
         except Interrupted as error:
-            raise RpcError(Status.UNAVAILABLE, error.reason, (DECLINED,)) from None
+            if state.position is None or header.position is not None:  # the origin has all that it needs
+                raise RpcError(Status.UNAVAILABLE, error.reason, (DECLINED,)) from None
+            if header.takes_position:
+                trailer = await _hand_back(method, request, state, messages, context)
+            else:
+                trailer = _leave_to_retry(method, request, state)
+            reason = errors.TIMED_OUT.text if trailer == ANSWERED else error.reason
+            raise RpcError(Status.UNAVAILABLE, reason, (trailer,)) from None
         except (RpcError, SynodError) as error:
             answer = error if isinstance(error, RpcError) else errors.to_rpc_error(error)
             raise RpcError(answer.status, answer.details(), (ANSWERED,)) from None
 
-    async def _serve_unary(self, method: Method, request: Message, caller: CallerInfo, context: Context) -> None:
+    async def _serve_unary(
+        self, method: Method, request: Message, caller: CallerInfo, state: CallState, context: Context
+    ) -> None:
         self.unary_calls += 1
         try:
-            response = await self._admission.run_unary(method, request, caller)
+            response = await self._admission.run_unary(method, request, caller, state)
         finally:
             self.unary_calls -= 1
         if not isinstance(response, EncodedResponse):
@@ -156,6 +183,28 @@ class ForwardingServer:
                 del buffer[:CHUNK_BYTES]
                 await asyncio.sleep(0)
         await context.write(bytes(buffer))
+
+
+async def _hand_back(
+    method: Method, request: Message, state: CallState, messages: AsyncIterator[bytes], context: Context
+) -> tuple[str, str]:
+    """Offer the origin a call's position, and return the trailer. Undo the call's write unless the origin takes it."""
+    is_taken = False
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HANDOVER_TIMEOUT_S):
+                await context.write(HANDOVER)
+                is_taken = await anext(messages, None) == HANDOVER
+    finally:
+        if not is_taken:
+            method.abandon(request, state)
+    return (POSITION_FIELD, msgspec.json.encode(state).decode()) if is_taken else ANSWERED
+
+
+def _leave_to_retry(method: Method, request: Message, state: CallState) -> tuple[str, str]:
+    """Return the trailer for an origin that takes no positions, and would repeat the whole call if it were declined."""
+    method.abandon(request, state, HANDOVER_TIMEOUT_S)
+    return DECLINED if method.continuation is not None and method.continuation.to_retry is not None else ANSWERED
 
 
 def _refusal(reason: str) -> RpcError:
