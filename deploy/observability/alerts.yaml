@@ -41,6 +41,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is paused because its disk is nearly full."
           description: Free space, or delete and compact. It resumes automatically.
+      - alert: SynodWritesRefused
+        expr: max by (job) (synod_health{job="synod", check="writes"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The store refuses writes, for lack of disk space or because the alarm NOSPACE is raised.
+          description: "`synod status` says which. Free space, or delete and compact; or run `etcdctl alarm disarm`."
       - alert: SynodWentBack
         expr: max by (job) (synod_members_to_replace{job="synod"}) > 0
         labels: { severity: critical }
@@ -96,7 +103,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: More than 5 % of operations are rejected.
-          description: Queues are full, or a disk nearly is; the replicas' logs and `synod status` say which.
+          description: The lines `requests refused` in the replicas' logs name the clients and the limit.
       - alert: SynodSyncStalled
         expr: synod_health{job="synod", check="sync_stall"} > 0
         for: 30s

@@ -85,6 +85,10 @@ def describe_retention(replicas: Sequence[ReplicaStatus]) -> str:
     return f"automatic compaction is off: `synod retention on` would reclaim {amount}"
 
 
+WRITES_REFUSED: Final = "the store refuses writes"
+"""How a warning begins that concerns the whole cluster."""
+
+
 def warnings_of(reply: StatusReply) -> tuple[str, ...]:
     """Return the messages of a replica's health problems that are not blocking."""
     return tuple(problem.message for problem in reply.health if not problem.blocking)

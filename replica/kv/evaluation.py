@@ -9,12 +9,13 @@ Failure messages are stored in sessions and so are replicated state: rewording o
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
 from . import ranges
 from .branches import BranchChooser, ComparisonTooLarge, blocks_taken, compare
-from .features import BASE_LEVEL, LEVEL_7, LEVEL_8
+from .features import BASE_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9
 from .history import History
 from .operations import (
     COMPARED_KEYS_MAX,
@@ -142,7 +143,7 @@ class OperationChecks:
 class Evaluation(OperationChecks):
     """The evaluation of one operation."""
 
-    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_revision", "kept_bytes")
+    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_near_limit", "_revision", "kept_bytes")
 
     def __init__(self, history: History, *, system: bool, kept_bytes: int = 0) -> None:
         super().__init__(system=system)
@@ -151,6 +152,8 @@ class Evaluation(OperationChecks):
         self._created: list[bytes] = []
         """The keys of the draft that do not exist in the history."""
         self._deleted_bytes = 0
+        self._near_limit = False
+        """The draft may leave a lease with too many keys."""
         self.kept_bytes = kept_bytes
         """Bytes of the values that `Update` has written again, in this operation and the earlier ones of its batch."""
         self._revision = history.revision + 1  # of the writes, should there be any
@@ -182,6 +185,8 @@ class Evaluation(OperationChecks):
                 result = yield from self._interval(operation)
             else:
                 result = self._point(operation)
+            if self._near_limit:
+                yield from self._check_lease_limits()
         except OperationFailed as failure:
             return Failed(history.revision, failure.code, failure.message, failure.detail)
         if self._draft:
@@ -510,18 +515,43 @@ class Evaluation(OperationChecks):
         return size
 
     def _check_lease(self, lease: int, *, keys: bool = True, grant: int = 0) -> None:
-        """Check that the lease exists, stems from ``grant`` and, with ``keys``, can take one more key."""
+        """Check that the lease exists and stems from ``grant``. With ``keys``, it is about to get a key."""
         known = self._history.leases.get(lease)
         if known is None or (grant and known.grant not in {0, grant}):
             raise OperationFailed(
                 Failure.LEASE_UNKNOWN,
                 f"there is no lease {lease}: it expired, was revoked or never was; nothing was changed",
             )
-        if keys and known.keys + len(self._draft) >= LEASE_KEYS_MAX:
+        if not keys or known.keys + len(self._draft) < LEASE_KEYS_MAX:
+            return
+        if self._history.feature_level < LEVEL_9:  # these levels count every key that the operation has written
             raise OperationFailed(
                 Failure.LEASES_FULL,
                 f"{known.keys} keys live with lease {lease}, and {LEASE_KEYS_MAX} may; nothing was changed",
             )
+        self._near_limit = True
+
+    def _check_lease_limits(self) -> Steps[None]:
+        """Check the number of keys that the complete draft leaves each lease with."""
+        puts = Counter([item.lease for item in self._draft.values() if item is not None and item.lease])
+        yield len(self._draft) // SCANNED_KEYS_PER_COST
+        for lease, count in puts.items():
+            yield from self._check_lease_limit(lease, count + self._history.leases.require(lease).keys)
+
+    def _check_lease_limit(self, lease: int, count: int) -> Steps[None]:
+        """``count`` is the sum of the lease's keys and the draft's puts with it."""
+        leases, meter = self._history.leases, self._history.meter
+        if count <= LEASE_KEYS_MAX:
+            return
+        for key in self._draft:  # a key that it has already is overwritten, detached or deleted
+            count -= leases.holds(lease, key)
+            meter.records += 1
+            if count <= LEASE_KEYS_MAX:
+                return
+            if meter.step_due:
+                yield meter.take()
+        problem = f"lease {lease} would have {count} keys, and at most {LEASE_KEYS_MAX} are allowed"
+        raise OperationFailed(Failure.LEASES_FULL, f"{problem}; nothing was changed")
 
     # ------------------------------------------------------------------------------------------------------- helpers
 

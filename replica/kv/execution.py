@@ -31,6 +31,7 @@ from .operations import (
     AuthRead,
     BeginAnew,
     CloseSession,
+    Compact,
     Compacted,
     EnableAuth,
     Failed,
@@ -215,7 +216,7 @@ class Execution:
         self._history.meter.records += 1
         self._budget -= evaluation.spent
         self._kept_bytes = evaluation.kept_bytes
-        return result
+        return self._audit(index, result) if type(operation) is Compact else result
 
     def _apply_auth(self, index: int, operation: AuthOperation) -> AnyResult:
         history = self._history

@@ -13,6 +13,7 @@ refused before it is proposed (`replica.node.peers.features`).
     6      suspensions, blocks and lasting removals for the users of single sign-on; relays in VPaxos and WanKeeper
     7      a membership change names the next leader; key-bound leases; the source of a person's groups
     8      claims on the keys of locks; a lease records its grant; nested transactions
+    9      the limit on a lease's keys counts those that an operation leaves it with
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -60,8 +61,9 @@ LEVEL_5: Final = 5
 LEVEL_6: Final = 6
 LEVEL_7: Final = 7
 LEVEL_8: Final = 8
+LEVEL_9: Final = 9
 
-SUPPORTED_LEVEL: Final = LEVEL_8
+SUPPORTED_LEVEL: Final = LEVEL_9
 """The highest level that this release supports."""
 
 BASE_KEY_BYTES_MAX: Final = 250

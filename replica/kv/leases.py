@@ -186,6 +186,10 @@ class Leases:
                 self.remove(lease)
         self.vacated.clear()
 
+    def holds(self, lease: int, key: bytes) -> bool:
+        """Return True if the key is attached to the lease."""
+        return self._store.get(LEASED, pack_revision(lease) + key) is not None
+
     def keys_of(self, lease: int, first: bytes = b"", limit: int | None = None) -> list[bytes]:
         """Return up to ``limit`` of a lease's keys from ``first`` on, in order."""
         if not self._leases[lease].keys:

@@ -33,7 +33,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     answers: list[AnyResult] | None = None
     """The results of any other batch."""
     audited: list[tuple[bytes, AnyOperation, AnyResult]] | None = None
-    """The denials and the changes of access control, each with its principal, for the audit log."""
+    """The denials, compactions and changes of access control, each with its principal, for the audit log."""
 
     def results(self) -> list[AnyResult]:
         """Return one result per operation."""

@@ -47,6 +47,7 @@ from .clients.disk_digests import digest_of, disk_digests, refusal_for_other_dis
 from .clients.epoch_pause import EpochPause
 from .clients.load_shedding import BATCH_COMMANDS
 from .clients.per_key import PerKeySessions
+from .clients.refusals import RefusalLog
 from .clients.request_log import RequestLog
 from .clients.sessions import Sessions
 from .clients.watches import Watches
@@ -132,7 +133,8 @@ class Engine:
         """The protocol's clock, on which `link_monitor` must be kept too."""
         self.link_monitor = LinkMonitor()
         self.waits = WaitHistory()
-        self.requests = RequestLog(logger, metrics.requests, self.waits)
+        self.refusals = RefusalLog(lambda: self.log, metrics)
+        self.requests = RequestLog(logger, metrics.requests, self.waits, self.refusals)
         self.elections = ElectionLog(
             logger,
             metrics,
@@ -327,7 +329,7 @@ class Engine:
 
     def flush_logs(self, *, force: bool = False) -> None:
         """Log the lines that rate limits have held back: those that are due, or all with ``force``."""
-        for source in (self.lag, self.requests, self.elections):
+        for source in (self.lag, self.requests, self.refusals, self.elections):
             source.flush(force=force)
 
     async def cancel_tasks(self) -> None:

@@ -7,7 +7,7 @@ mistaken for the replica's data. The request is ignored for a directory that is 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options, ProtocolSpec
 from replica.consensus.registry import find_protocol
@@ -38,6 +38,8 @@ _MISMATCHES = (
     errors.WrongProtocol,
     errors.WrongReplica,
 )
+
+PROTOCOL_REMEDY: Final = "change it in the running cluster (`synod protocol switch`), not in the configuration file"
 
 
 def format_data_directory(
@@ -139,7 +141,6 @@ def to_node_failure(error: StorageError) -> NodeFailure:
 def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
     """Raise `BadDataDirectory` if the configuration file contradicts the settings pinned in the directory."""
     where = f"{config.data} (epoch {pinned.epoch})"
-    how = "change it in the running cluster (`synod protocol switch`), not in the configuration file"
     try:
         spec = find_protocol(pinned.protocol)
     except ConfigurationError as error:
@@ -148,12 +149,13 @@ def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
         return
     if config.protocol.name != pinned.protocol:
         raise BadDataDirectory(
-            f"protocol.name: {config.protocol.name!r} is not what {where} is pinned to, {pinned.protocol!r}; {how}"
+            f"protocol.name: {config.protocol.name!r} is not what {where} is pinned to, {pinned.protocol!r}; "
+            f"{PROTOCOL_REMEDY}"
         )
     if config.protocol.options != pinned.options and not _may_be_of_other_epoch(config, pinned):
         raise BadDataDirectory(
             f"protocol.options: {_format_options(config.protocol.options)} is not what {where} is pinned to, "
-            f"{_format_options(pinned.options)}; {how}"
+            f"{_format_options(pinned.options)}; {PROTOCOL_REMEDY}"
         )
 
 
@@ -196,6 +198,8 @@ def describe_differences(config: NodeConfig, pinned: Configuration) -> str:
             f"protocol.options are {_format_options(pinned.options)}, and the configuration has "
             f"{_format_options(config.protocol.options)}"
         )
+    if (config.protocol.name, config.protocol.options) != (pinned.protocol, pinned.options):
+        found.append(PROTOCOL_REMEDY)
     return "; ".join(found)
 
 

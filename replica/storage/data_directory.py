@@ -34,6 +34,7 @@ is finalized (`replica.storage.upgrade`). The version never falls.
     10      likewise for level 6
     11      likewise for level 7
     12      likewise for level 8
+    13      likewise for level 9
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 12
+FORMAT_VERSION: Final = 13
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 COMPATIBLE_FORMAT: Final = 6

@@ -19,6 +19,7 @@ For scripts, it prints one line on standard output when it listens and one when 
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from typing import Any
 
@@ -67,6 +68,10 @@ def serve(check_config: bool, **flags: Any) -> None:
     Exit status: 0 stopped as asked, 1 failed, 2 invalid configuration or data directory, 3 cannot listen,
     4 no longer a member, 5 wrong disk or cluster, 6 damaged storage.
     """
+    if not check_config and hasattr(signal, "pthread_sigmask"):
+        # Loading takes a second, in which SIGHUP would end the process. It stays pending until it can be handled.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+        click.get_current_context().call_on_close(lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask))
     config = _load(flags)
     if check_config:
         from replica.node.process.preflight import file_problems

@@ -34,7 +34,7 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
     """
     import msgspec
 
-    from replica.client.status import describe_retention
+    from replica.client.status import WRITES_REFUSED, describe_retention
 
     with exit_on_error(as_json=as_json), open_store(timeout_s=timeout_s, **connection) as store:
         replicas = store.status(timeout_s=timeout_s)
@@ -47,6 +47,9 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
             click.echo(line)
         if retention := describe_retention(replicas):
             click.echo(retention)
+        warnings = dict.fromkeys(warning for replica in replicas for warning in replica.warnings)
+        for warning in (each for each in warnings if each.startswith(WRITES_REFUSED)):
+            click.echo(printable(f"CRITICAL: {warning}; reads and deletions are served"))
     if not any(replica.ready for replica in replicas):
         sys.exit(NOT_DONE)
 

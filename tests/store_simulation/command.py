@@ -15,8 +15,7 @@ from .operations import OPERATIONS
 from .plan import PROTOCOLS
 from .planted import BUGS
 from .runner import Run
-from .scenario import run_seed
-from .sickness import SICKNESSES
+from .scenario import LAST_PHASES, run_seed
 from .workloads import WORKLOADS
 
 
@@ -81,7 +80,7 @@ def _serve(verbose):
 @_list_option("--faults", FAULTS)
 @_list_option("--operations", OPERATIONS)
 @_list_option("--workloads", WORKLOADS, may_be_empty=False)
-@click.option("--sickness", type=click.Choice(list(SICKNESSES)), help="What befalls one member after the faults.")
+@click.option("--sickness", type=click.Choice(LAST_PHASES), help="What befalls one member, or all, after the faults.")
 @click.option("--plant", type=click.Choice(list(BUGS)), help="A bug that the checks should find.")
 def main(seeds, *, serve, jobs, verbose, exit_first, **options):
     """Simulate the whole store for SEEDS: one number, or FIRST:END."""

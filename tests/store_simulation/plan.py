@@ -16,6 +16,9 @@ DRIFT = 0.045
 RATE_LIMIT = 30
 """Writes per second and client, in the seeds that have a limit."""
 
+LOGIN_TTL_S = 3
+"""In half of the seeds, so that streams and waiting calls outlive their logins."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
@@ -36,7 +39,7 @@ def draw_plan(random, protocol, needs=()):
     options = [random.choice(["", *["heartbeat_s=0.1"] * 3])]
     if random.random() < 0.6:
         options.append(READ_LEASES.get(protocol, ""))
-    return Plan(
+    plan = Plan(
         protocol=protocol,
         options=",".join(filter(None, options)),
         replicas=random.choice([3, 4, 5] if protocol in {"fpaxos", "pigpaxos", "n2paxos"} else [3] * 11 + [5]),
@@ -55,3 +58,5 @@ def draw_plan(random, protocol, needs=()):
         },
         authentication=random.random() < 0.25 or "authentication" in needs,
     )
+    plan.settings["etcd.login_ttl_s"] = random.choice([LOGIN_TTL_S, 3600])
+    return plan

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -17,11 +18,16 @@ from replica.client.watches.engine import WatchEngine
 from replica.consensus.bodega.options import BodegaOptions
 from replica.driver.link_tracker import LinkTracker
 from replica.gateways.barrier import ReadBarrier
+from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import watch as etcd_watch
-from replica.gateways.etcd.forwarding.relays import WatchRelay
+from replica.gateways.etcd.admission import AdmissionController
+from replica.gateways.etcd.forwarding.relays import ObserveRelay, WatchRelay
 from replica.gateways.etcd.forwarding.router import HERE, Router
 from replica.gateways.etcd.queue_view import QueueView
+from replica.gateways.etcd.renewals import Renewal, RenewalPacer
+from replica.gateways.etcd.services import CallState
 from replica.gateways.etcd.wait_queues import WaitQueues
+from replica.gateways.store import Store
 from replica.kv import evaluation
 from replica.kv.claims import Claims
 from replica.kv.operations import RevokeLease, Transaction
@@ -253,6 +259,58 @@ def sick_member_refuses_its_calls():
 @_bug("watches", "Counter", seconds=0, sickness="no_space")
 def moved_watch_forgets_its_position():
     WatchRelay._advance = lambda *_: None
+
+
+@_bug("renewals", "Counter", seconds=0, sickness="pause")
+def each_copy_of_a_renewal_is_charged():
+    """As in release 0.10.0, like the next four."""
+
+    @_override(RenewalPacer)
+    async def pace(_original, pacer, requests):
+        async for request in requests:
+            await pacer._wait_for_limit()
+            yield Renewal(request.ID)
+
+
+@_bug("sick members", "Counter", seconds=0, sickness="stall")
+def wait_for_an_apply_does_not_move():
+    async def wait_applied(store, revision):
+        await store._rounds.wait_applied(revision, 1)
+
+    Store.wait_applied = wait_applied
+
+
+@_bug("sick members", "Revocations", seconds=0, sickness="stall")
+def moved_call_forgets_its_login():
+    @_override(AdmissionController)
+    def record_position(_original, _admission, state, interruption, _grant=None):
+        state.position = interruption.position
+
+
+@_bug("sick members", "Counter", seconds=0, sickness="cut_link")
+def waiter_stays_at_a_member_that_is_cut_off():
+    @_override(Router)
+    async def _move_unary(original, router, method, request, caller, *state):
+        if method.name != "Campaign":
+            return await original(router, method, request, caller, *state)
+        with suppress(Interrupted):
+            return await router._admission.run_unary(method, request, caller, *state)
+        return await router._admission.run_unary(method, request, caller, CallState())
+
+
+@_bug("elections", "Counter", seconds=0, sickness="stall")
+def moved_observer_of_a_vacancy_starts_from_the_present():
+    @_override(ObserveRelay)
+    def translate(original, relay, response):
+        responses = original(relay, response)
+        if relay.needs_resume:
+            relay._last.Clear()
+        return responses
+
+
+@_bug("at most once", "Counter", seconds=0, sickness="stall")
+def moved_transaction_is_repeated():
+    AdmissionController.record_position = lambda *_: None
 
 
 @_bug("revocations", "Revocations", seconds=2)

@@ -9,6 +9,7 @@ from random import Random
 from .cluster import Cluster, eventually
 from .nemesis import FAULTS, Nemesis
 from .operations import OPERATIONS, Operator
+from .paused_renewals import check_paused_renewals
 from .plan import ROTATION, draw_plan
 from .progress import ProgressChecker
 from .sickness import SICKNESSES, check_sick_member, may_be_sick
@@ -21,6 +22,7 @@ from .world.scheduler import SCHEDULER
 
 FAULTS_S = 8.0
 SICKNESS_SHARE = 0.3
+LAST_PHASES = (*SICKNESSES, "pause")
 RETRANSMISSION_S = 2.0
 """For about this long after a partition, TCP may still deliver what was sent during it."""
 
@@ -38,11 +40,13 @@ async def run_seed(
         return drawn if given is None else given
 
     if sickness is None and faults is None and stream("has sickness").random() < SICKNESS_SHARE:
-        sickness = stream("sickness").choice(list(SICKNESSES))
+        sickness = stream("sickness").choice(LAST_PHASES)
     random = stream("kinds")
     faults, operations = choose(faults, FAULTS, 2, 6), choose(operations, OPERATIONS, 1, 3)
     workloads = choose(workloads, WORKLOADS, 2, 4)
     needs = {need for name in workloads for need in WORKLOADS[name].needs}
+    if sickness == "pause":
+        needs.add("rate limit")
     cluster = Cluster(draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs))
     SCHEDULER.log(f"PLAN {cluster.plan} {faults} {operations} {workloads}")
     await cluster.start(dict.fromkeys(["Probe", "EtcdProbe", *workloads]))
@@ -88,7 +92,9 @@ async def _make_a_member_sick(cluster, kind, random):
     await asyncio.sleep(RETRANSMISSION_S)
     await cluster.wait_until_ready()
     node = random.choice([cluster.leader, None]) or random.choice(cluster.members)
-    if may_be_sick(cluster, node, kind):
+    if kind == "pause":
+        await check_paused_renewals(cluster, random)
+    elif may_be_sick(cluster, node, kind):
         await check_sick_member(cluster, node, kind, random.choice([0.3, 2, 7]), random)
 
 

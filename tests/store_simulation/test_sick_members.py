@@ -1,7 +1,7 @@
 """What etcd's clients see of a member that is sick, drained or stopping. Most of them know no other member."""
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from math import inf
 from random import Random
 
@@ -19,57 +19,35 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import election_pb2
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd_auth import READWRITE, UsersClient
+from tests.support.etcd_auth import READWRITE
 from tests.support.marks import slow
 
 from . import faults
 from .cluster import eventually, start_cluster
-from .plan import PROTOCOLS
+from .paused_renewals import check_paused_renewals
+from .plan import PROTOCOLS, RATE_LIMIT
 from .scripted import simulated
-from .sickness import SICKNESSES, check_sick_member, run_at, stall
+from .sick_members_support import GO_CLIENT, THREADED, Client, is_forwarding, stalled
+from .sickness import SICKNESSES, check_sick_member, may_be_sick, run_at
 from .world.scheduler import SCHEDULER
 
 pytestmark = pytest.mark.heavy
-
-THREADED = {"sync_mode": "thread"}
-GO_CLIENT = (errors.GO_CLIENT_FIELD, "3.5")
-
-
-class Client(UsersClient):
-    """A client of one member. It asks for a leader, and repeats nothing."""
-
-    def __init__(self, node, tokens=None, metadata=(REQUIRE_LEADER,)):
-        super().__init__(Channel(node.endpoint, message_bytes_max=64 << 20), tokens)
-        self._extra = metadata
-
-    def _metadata(self, user):
-        return (*super()._metadata(user), *self._extra)
-
-    async def watch(self, user="", **fields):
-        stream = self.stream(user, "Watch", pb.WatchRequest(create_request=fields))
-        created = await stream.next()
-        assert (created.created, created.canceled) == (True, False)
-        return stream
-
-
-def is_forwarding(node):
-    return node.replica._gateway.store.forwarding
-
-
-@asynccontextmanager
-async def stalled(node):
-    async with stall(None, node):
-        yield
-    await eventually(lambda: not is_forwarding(node), "the recovery")
-    await asyncio.sleep(0.5)  # the streams return
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 @pytest.mark.parametrize("kind", SICKNESSES)
 @simulated
 async def test_only_calls_in_flight_fail(kind, role):
-    cluster = await start_cluster(settings=THREADED, authentication=role == "leader")
-    await check_sick_member(cluster, cluster.leader if role == "leader" else cluster.followers[0], kind, 7, Random(0))
+    cluster = await start_cluster(settings=THREADED | {"etcd.login_ttl_s": 3}, authentication=role == "leader")
+    node = cluster.leader if role == "leader" and kind != "cut_link" else cluster.followers[0]
+    assert may_be_sick(cluster, node, kind)
+    await check_sick_member(cluster, node, kind, 7, Random(0))
+
+
+@simulated
+async def test_a_pause_costs_no_lease_under_a_rate_limit_that_is_half_used():
+    cluster = await start_cluster(settings={"limits.client_operations_per_s_max": RATE_LIMIT})
+    await check_paused_renewals(cluster, Random(0))
 
 
 @pytest.mark.parametrize("protocol", [PROTOCOLS[0], *map(slow, PROTOCOLS[1:])])

@@ -6,9 +6,9 @@ authenticated or the replica is cut off, and counts toward its client's stream l
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 from replica.client.errors import Closed, Indefinite, Overloaded, SynodError, Unauthenticated, Unavailable
@@ -20,7 +20,9 @@ from replica.rpc import RpcError, Status
 from replica.transport.security import common_name
 
 from . import errors
+from .call_log import CallLog
 from .positions import InterruptedAt, invalid_position
+from .renewals import Renewal, RenewalPacer, unpaced
 from .services import Caller, CallLogin, CallState, Method
 from .stream_guards import StreamGuards
 
@@ -36,9 +38,6 @@ TOKEN_CHECK_INTERVAL_S: Final = 1.0
 REOPEN_INTERVAL_S: Final = 0.5
 """A stream that cannot be served ends no sooner than this after it began, because clients reopen it at once."""
 
-RATE_LIMIT_POLL_S: Final = 0.05
-"""How often a throttled stream rechecks its rate limit."""
-
 
 class AdmissionController:
     """Admits or rejects the calls to one replica."""
@@ -46,6 +45,7 @@ class AdmissionController:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._access = store.engine.access
+        self.log = CallLog(store.engine)
         self._guards = StreamGuards(store.engine, store.authorizer, TOKEN_CHECK_INTERVAL_S)
         self._recent: tuple[object, object, Grant | None] = None, None, None
         """The last caller's metadata, certificate and grant. Calls with the same headers share their metadata."""
@@ -70,13 +70,17 @@ class AdmissionController:
         try:
             if state.position is None:
                 grant = await self._authenticate_call(method, caller)
-                return await method.handler(request, self._charge(method, caller, grant))
+                with self.log.audit(method, request, caller, grant):
+                    return await method.handler(request, self._charge(method, caller, grant))
             if method.continuation is None or type(state.position) is not method.continuation.kind:
                 raise invalid_position()
             grant = await self._authenticate_lasting(method, caller, state.login)
             return await method.continuation.resume(request, state.position, grant)
         except InterruptedAt as interruption:
             self.record_position(state, interruption, grant)
+            raise
+        except (RpcError, SynodError) as error:
+            self.log.record_failure(method, caller, grant, error)
             raise
 
     def record_position(self, state: CallState, interruption: InterruptedAt, grant: Grant | None = None) -> None:
@@ -90,7 +94,10 @@ class AdmissionController:
             # A login that moves gets a new token. No client has seen the first, so that one's write does not matter.
             async with self._store.interruptions.scope():
                 return await method.handler(request, caller)
-        except (Indefinite, Closed, Overloaded) as error:
+        except (RpcError, SynodError) as error:
+            self.log.record_failure(method, caller, None, error)
+            if not isinstance(error, Indefinite | Closed | Overloaded):
+                raise
             # The Go client logs in to reopen a stream, and closes its watches if that fails with any of etcd's errors.
             raise Unavailable(error.reason) from None
 
@@ -105,7 +112,7 @@ class AdmissionController:
         if not self._access.required:
             await self._access.try_catch_up()
         try:
-            return await self._access.authenticate(_token_of(caller), common_name(caller.auth), caller.peer)
+            return await self._access.authenticate(token_of(caller), common_name(caller.auth), caller.peer)
         except TooManyAttempts as denied:
             raise errors.too_many_attempts(denied) from None
         except AccessDenied as denied:
@@ -125,18 +132,18 @@ class AdmissionController:
         if access.required:
             metadata, certificate, grant = self._recent
             if not (grant and metadata is caller.metadata and certificate is caller.auth and access.is_current(grant)):
-                token = _token_of(caller)
+                token = token_of(caller)
                 grant = access.identify(token, "" if token else common_name(caller.auth))
                 self._recent = caller.metadata, caller.auth, grant
             return grant
-        if access.state is not None and access.state.changes and _token_of(caller):
+        if access.state is not None and access.state.changes and token_of(caller):
             raise AccessDenied("authentication may have been enabled at another replica", known=False)
         return None
 
     def _charge(self, method: Method, caller: Caller, grant: Grant | None) -> Grant | None:
         """Return the grant, unless the call exceeds the caller's write rate limit."""
         if method.writes and not self._allow_write(caller, grant):
-            raise errors.TOO_MANY_REQUESTS.error()
+            raise errors.WriteRefused(errors.TOO_MANY_REQUESTS, self._describe_limit("writes"), grant)
         return grant
 
     def _allow_write(self, caller: Caller, grant: Grant | None, *, renewal: bool = False) -> bool:
@@ -146,12 +153,20 @@ class AdmissionController:
             return True
         return callers.allow_unary_write(caller.auth, caller.peer, grant, renewal=renewal)
 
-    async def _throttle(self, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None) -> AsyncIterator[Any]:
-        """Yield a stream's renewals no faster than the caller's rate limit for those."""
-        async for request in requests:
-            while not self._allow_write(caller, grant, renewal=True):  # noqa: ASYNC110 - the limit refills over time
-                await asyncio.sleep(RATE_LIMIT_POLL_S)
-            yield request
+    def _describe_limit(self, what: str) -> str:
+        rate = self._store.engine.config.limits.client_operations_per_s_max
+        return f"more than {rate:g} {what} a second (limits.client_operations_per_s_max)"
+
+    def _pace(
+        self, method: Method, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None
+    ) -> AsyncGenerator[Renewal]:
+        """Return a stream's renewals, which come no faster than the caller's rate limit for those."""
+        callers = self._store.engine.sessions.callers
+        if callers is None or not callers.rate:
+            return unpaced(requests)
+        reason = f"renewals are delayed: {self._describe_limit('renewals')}"
+        on_delay = partial(self.log.record_refusal, method, caller, grant, reason)
+        return RenewalPacer(partial(self._allow_write, caller, grant, renewal=True), on_delay).pace(requests)
 
     async def _authenticate_lasting(self, method: Method, caller: Caller, login: CallLogin) -> Grant | None:
         """Return a grant that outlives the caller's login token: that of ``login``, or else a new one."""
@@ -171,42 +186,64 @@ class AdmissionController:
 
     async def run_stream(self, method: Method, request: Any, caller: Caller, login: CallLogin) -> AsyncGenerator[Any]:
         """Admit a streaming call, record its ``login``, and yield its responses. Raises `RpcError` or `SynodError`."""
-        callers = self._store.engine.sessions.callers
-        streams_max = self._store.engine.config.limits.client_streams_max
-        movable = method.relay is not None and method.relay.cancellable
-        client = None
+        self._store.check()
         try:
-            self._store.check()
-            try:
-                grant = await self._authenticate_lasting(method, caller, login)
-            except Unauthenticated as error:
-                if method.rejection is not None and await anext(request, None) is not None:
-                    yield method.rejection(errors.to_rpc_error(error))
-                raise
-            if callers is not None:
-                client = callers.enter(caller.auth, caller.peer, grant)
-                if client.streams > streams_max:
-                    problem = f"synod: {client.name} has {streams_max} streams to this replica already"
-                    raise RpcError(Status.UNAVAILABLE if login.resumed else Status.RESOURCE_EXHAUSTED, problem)
+            grant = await self._authenticate_lasting(method, caller, login)
+        except Unauthenticated as error:
+            if method.rejection is not None and await anext(request, None) is not None:
+                yield method.rejection(errors.to_rpc_error(error))
+            raise
+        movable = method.relay is not None and method.relay.cancellable
+        try:
             if method.writes and method.takes_stream:
-                request = self._throttle(request, caller, grant)
-            with self._guards.open(grant, needs_leader=REQUIRE_LEADER in caller.metadata, movable=movable) as guard:
+                request = self._pace(method, request, caller, grant)
+            with (
+                self._count_stream(caller, grant, login),
+                self.log.audit(method, request, caller, grant),
+                self._guards.open(grant, needs_leader=REQUIRE_LEADER in caller.metadata, movable=movable) as guard,
+            ):
                 async with aclosing(method.handler(request, grant)) as responses:
                     async for message in responses:
                         guard.check()
+                        if method.find_refusal is not None and (reason := method.find_refusal(message)):
+                            self.log.record_refusal(method, caller, grant, reason)
                         guard.idle = False
                         yield message
                         if guard.denial is not None:
                             raise guard.denial
                         guard.idle = True
-        except Overloaded as error:
-            raise Unavailable(error.reason) from None  # it will pass, and clients give a stream up for etcd's code
+        except (RpcError, SynodError) as error:
+            self.log.record_failure(method, caller, grant, error)
+            raise _to_stream_end(error, grant) from None
+
+    @contextmanager
+    def _count_stream(self, caller: Caller, grant: Grant | None, login: CallLogin) -> Iterator[None]:
+        """Count a stream towards its client's limit. Raises `RpcError` beyond that."""
+        callers = self._store.engine.sessions.callers
+        if callers is None:
+            yield
+            return
+        client = callers.enter(caller.auth, caller.peer, grant)
+        try:
+            if client.streams > (streams_max := self._store.engine.config.limits.client_streams_max):
+                problem = f"{client.name} has {streams_max} streams to this replica already"
+                raise Overloaded(problem) if login.resumed else RpcError(Status.RESOURCE_EXHAUSTED, f"synod: {problem}")
+            yield
         finally:
-            if callers is not None and client is not None:
-                callers.leave(client)
+            callers.leave(client)
 
 
-def _token_of(caller: Caller) -> str:
+def _to_stream_end(error: RpcError | SynodError, grant: Grant | None) -> RpcError | SynodError:
+    """Return the error that ends an admitted stream. Clients open it again only after `Unavailable`."""
+    if isinstance(error, Overloaded):
+        return Unavailable(error.reason)  # it will pass
+    if isinstance(error, Unauthenticated) and grant is None:
+        return Unavailable("authentication was enabled: log in, and open the stream again")
+    return error
+
+
+def token_of(caller: Caller) -> str:
+    """Return the token in a call's metadata, or an empty string."""
     for name, value in caller.metadata:
         if name in TOKEN_FIELDS:
             return str(value).removeprefix("Bearer ").strip()

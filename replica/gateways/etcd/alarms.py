@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -48,7 +49,7 @@ class Alarms:
         if monotonic() >= self._cached_until:
             self._read()
         if self._raised:
-            raise errors.NO_SPACE.error()
+            raise errors.WriteRefused(errors.NO_SPACE, "the alarm NOSPACE is raised")
 
     def raised(self) -> bool:
         """Return True if a manual alarm is active for any member, or this replica is low on disk space."""
@@ -134,7 +135,8 @@ class Alarms:
 
     def methods(self) -> list[Method]:
         """Return the methods served to clients."""
-        return [Method(SERVICE, "Alarm", pb.AlarmRequest, self.alarm, "/maintenance/alarm", localize=self._add_own)]
+        alarm = partial(Method, localize=self._add_own, is_administrative=lambda request: request.action != request.GET)
+        return [alarm(SERVICE, "Alarm", pb.AlarmRequest, self.alarm, "/maintenance/alarm")]
 
     def serve_peers(self, server: Server, authorize: Callable[[Call], None]) -> None:
         """Serve alarm requests forwarded by peers. ``authorize`` raises `RpcError` for any other caller."""

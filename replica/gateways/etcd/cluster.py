@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from replica.consensus.interface import Member
@@ -12,7 +13,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors
 from .administration import member_change_error
 from .headers import Headers
-from .services import Caller, Method
+from .services import Caller, Method, always
 
 SERVICE: Final = "etcdserverpb.Cluster"
 
@@ -65,6 +66,7 @@ class ClusterService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
+        change = partial(Method, is_administrative=always)
         return [
             Method(
                 SERVICE,
@@ -75,10 +77,10 @@ class ClusterService:
                 open=True,
                 localize=self._readdress,
             ),
-            Method(SERVICE, "MemberAdd", pb.MemberAddRequest, self.reject_change, "/cluster/member/add"),
-            Method(SERVICE, "MemberRemove", pb.MemberRemoveRequest, self.reject_change, "/cluster/member/remove"),
-            Method(SERVICE, "MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "/cluster/member/update"),
-            Method(SERVICE, "MemberPromote", pb.MemberPromoteRequest, self.reject_change, "/cluster/member/promote"),
+            change(SERVICE, "MemberAdd", pb.MemberAddRequest, self.reject_change, "/cluster/member/add"),
+            change(SERVICE, "MemberRemove", pb.MemberRemoveRequest, self.reject_change, "/cluster/member/remove"),
+            change(SERVICE, "MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "/cluster/member/update"),
+            change(SERVICE, "MemberPromote", pb.MemberPromoteRequest, self.reject_change, "/cluster/member/promote"),
         ]
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from replica.client import errors as client
 from replica.kv.operations import AuthFailure, ReasonCode
+from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 
 
@@ -26,6 +27,16 @@ class EtcdError(NamedTuple):
     def error(self) -> RpcError:
         """Return a new exception. Instances cannot be shared, because raising one attaches a traceback."""
         return RpcError(self.status, self.text)
+
+
+class WriteRefused(RpcError):
+    """The gateway itself has refused a write. etcd's text does not say why, so ``reason`` does, for the log."""
+
+    def __init__(self, error: EtcdError, reason: str, grant: Grant | None = None) -> None:
+        """``grant`` names a caller that is refused before it is admitted."""
+        super().__init__(error.status, error.text)
+        self.reason = reason
+        self.grant = grant
 
 
 def _etcd_error(status: Status, text: str) -> EtcdError:

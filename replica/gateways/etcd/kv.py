@@ -27,7 +27,7 @@ from .positions import Committed, InterruptedAt, invalid_position
 from .range_reads import KeySet, range_response
 from .ranges import from_etcd_revision, interval_of, read_single_key, resolve_revision, to_etcd_kv
 from .responses import Body, EncodedResponse, MemoryTracker, build
-from .services import JOINED_BYTES_MAX, Continuation, FastPath, Method
+from .services import JOINED_BYTES_MAX, Continuation, FastPath, Method, always
 from .transaction_runner import TransactionRunner, summarize
 from .transactions import ParsedTransaction, to_write
 
@@ -220,6 +220,7 @@ class KVService:
         put = FastPath(self._begin_put, self._encode_written)
         swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         write = partial(Method, SERVICE, writes=True)
+        audited = partial(write, is_administrative=always)
         put_rest = self._continuation(_parse_put, pb.PutResponse)
         delete_rest = self._continuation(_parse_delete, pb.DeleteRangeResponse)
         transaction_rest = self._continuation(_parse, pb.TxnResponse)
@@ -229,7 +230,7 @@ class KVService:
             write("Put", pb.PutRequest, self.put, "/kv/put", fast_path=put, continuation=put_rest),
             write("DeleteRange", pb.DeleteRangeRequest, self.delete, "/kv/deleterange", continuation=delete_rest),
             write("Txn", pb.TxnRequest, self.transact, "/kv/txn", fast_path=swap, continuation=transaction_rest),
-            write("Compact", pb.CompactionRequest, self.compact, "/kv/compaction", continuation=compaction_rest),
+            audited("Compact", pb.CompactionRequest, self.compact, "/kv/compaction", continuation=compaction_rest),
         ]
 
 

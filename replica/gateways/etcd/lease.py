@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -21,6 +21,7 @@ from . import errors
 from .alarms import Alarms
 from .forwarding.relays import KeepAliveRelay
 from .headers import Headers
+from .renewals import Renewal
 from .services import Method, retrieve_exception
 
 SERVICE: Final = "etcdserverpb.Lease"
@@ -83,9 +84,9 @@ class LeaseService:
         return pb.LeaseRevokeResponse(header=self._headers.at(revoked.revision))
 
     async def keep_alive(
-        self, requests: AsyncIterator[pb.LeaseKeepAliveRequest], grant: Grant | None
+        self, renewals: AsyncGenerator[Renewal], grant: Grant | None
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
-        """Renew a lease for each request. Responses are in request order."""
+        """Answer each request, in order, with the result of its renewal."""
         await self._store.authorizer.precheck(grant, [kv.KeepAlive(0)])
         in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue()
         capacity = asyncio.Semaphore(RENEWALS_MAX)
@@ -93,25 +94,27 @@ class LeaseService:
         async def submit_renewals() -> None:
             clock, submitted_at = asyncio.get_running_loop().time, inf
             try:
-                async for request in requests:
+                async for renewal in renewals:
                     if self._streams >= LINGER_STREAMS_MIN and clock() - submitted_at >= PERIOD_MIN_S:
                         await self._linger()
                     await capacity.acquire()
-                    current = self._store.authorizer.refresh(grant)
-                    renewed = self._store.write(kv.KeepAlive(max(0, request.ID)), current)
-                    renewed.add_done_callback(retrieve_exception)
-                    in_flight.put_nowait((request.ID, renewed))
+                    if renewal.result is None:
+                        current = self._store.authorizer.refresh(grant)
+                        renewal.result = self._store.write(kv.KeepAlive(max(0, renewal.lease)), current)
+                        renewal.result.add_done_callback(retrieve_exception)
+                    in_flight.put_nowait((renewal.lease, renewal.result))
                     submitted_at = clock()
             finally:
                 in_flight.put_nowait(None)
+                await renewals.aclose()
 
         submitter = asyncio.create_task(submit_renewals())
         submitter.add_done_callback(retrieve_exception)
         self._streams += 1
         try:
-            while (renewal := await in_flight.get()) is not None:
+            while (entry := await in_flight.get()) is not None:
                 capacity.release()
-                lease, renewed = renewal
+                lease, renewed = entry
                 try:
                     result = await renewed
                 except LeaseUnknown:

@@ -21,7 +21,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors
 from .headers import Headers
 from .ranges import resolve_revision, to_etcd_revision
-from .services import Method
+from .services import Method, always
 from .snapshots import stream_snapshot
 
 SERVICE: Final = "etcdserverpb.Maintenance"
@@ -136,6 +136,8 @@ class MaintenanceService:
         """Return the service's methods."""
         aliases = ("/maintenance/hash",)  # without a revision, HashKV returns the same checksum as Hash
         local = partial(Method, local=True)
+        audited = partial(Method, is_administrative=always)
+        action = partial(audited, local=True)
         return [
             Method(
                 SERVICE,
@@ -146,10 +148,10 @@ class MaintenanceService:
                 diagnostic=True,
                 localize=self._localize_status,
             ),
-            local(SERVICE, "Defragment", pb.DefragmentRequest, self.defragment, "/maintenance/defragment"),
-            local(SERVICE, "MoveLeader", pb.MoveLeaderRequest, self.move_leader, "/maintenance/transfer-leadership"),
+            action(SERVICE, "Defragment", pb.DefragmentRequest, self.defragment, "/maintenance/defragment"),
+            action(SERVICE, "MoveLeader", pb.MoveLeaderRequest, self.move_leader, "/maintenance/transfer-leadership"),
             Method(SERVICE, "Downgrade", pb.DowngradeRequest, self.downgrade, "/maintenance/downgrade"),
             local(SERVICE, "HashKV", pb.HashKVRequest, self.hash_kv, "/maintenance/hashkv", json_aliases=aliases),
             local(SERVICE, "Hash", pb.HashRequest, self.hash),
-            Method(SERVICE, "Snapshot", pb.SnapshotRequest, self.snapshot, "/maintenance/snapshot", streams=True),
+            audited(SERVICE, "Snapshot", pb.SnapshotRequest, self.snapshot, "/maintenance/snapshot", streams=True),
         ]

@@ -138,11 +138,20 @@ class Method(msgspec.Struct, frozen=True):
     """Takes a forwarded call's request and response, and replaces what the response says about the other member."""
     relay: type[Relay] | None = None
     continuation: Continuation | None = None
+    is_administrative: Callable[[Any], bool] | None = None
+    """Takes a request, and returns True if the call gets an audit line. Changes of users get theirs when applied."""
+    find_refusal: Callable[[Any], str] | None = None
+    """Takes a stream's response, and returns the reason if it refuses a request."""
 
     def abandon(self, request: Message, state: CallState, delay_s: float = 0.0) -> None:
         """Undo what a call has left behind that has failed after it moved; see `Continuation.abandon`."""
         if state.position is not None and self.continuation is not None and self.continuation.abandon is not None:
             self.continuation.abandon(request, state.position, delay_s)
+
+
+def always(_request: object) -> bool:
+    """Return True, as `Method.is_administrative` of a method all of whose calls are."""
+    return True
 
 
 class CallerInfo(NamedTuple):
@@ -162,6 +171,9 @@ class Admission(Protocol):
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
         """Admit a call at once, and return its grant. After `AccessDenied` or `Interrupted`, use `run_unary`."""
+
+    def record_failure(self, method: Method, caller: Caller, grant: Grant | None, error: BaseException) -> None:
+        """Record the error of a call that has not gone through `run_unary`."""
 
     def to_rpc_error(self, error: SynodError) -> RpcError:
         """Convert the error of an admitted call."""
@@ -191,6 +203,8 @@ class _PeerAdmission:
         except SynodError as error:
             raise self.to_rpc_error(error) from None
 
+    def record_failure(self, _method: Method, _call: Call, _grant: Grant | None, _error: BaseException) -> None: ...
+
     def to_rpc_error(self, error: SynodError) -> RpcError:
         return to_rpc_error(error)
 
@@ -198,14 +212,26 @@ class _PeerAdmission:
 class _UnaryCall:
     """Serves one unary call. Most calls are unary, so this avoids the overhead of streams."""
 
-    __slots__ = ("_admission", "_call", "_grant", "_link", "_method", "_received", "_request", "_task", "_writable")
+    __slots__ = (
+        "_admission",
+        "_call",
+        "_grant",
+        "_link",
+        "_method",
+        "_received",
+        "_request",
+        "_routed",
+        "_task",
+        "_writable",
+    )
 
     def __init__(self, method: Method, admission: Admission | _PeerAdmission, call: Call) -> None:
         self._call = call
         self._link = call.link
         self._method = method
         self._admission = admission
-        self._received = False
+        self._received = self._routed = False
+        self._grant: Grant | None = None
         self._task: asyncio.Task[Any] | None = None
         self._writable: asyncio.Event | None = None
 
@@ -226,7 +252,11 @@ class _UnaryCall:
         except (DecodeError, RpcError, SynodError) as error:
             self.set_exception(error)
             return
-        self._spawn(self._admission.run_unary(method, self._request, self._call))
+        self._route()
+
+    def _route(self, interruption: InterruptedAt | None = None) -> None:
+        self._routed = True
+        self._spawn(self._admission.run_unary(self._method, self._request, self._call, interruption))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
         self._task = self._link.loop.create_task(self._respond(answer))
@@ -285,8 +315,10 @@ class _UnaryCall:
         """End the call with an error. A failed call must not stop the replica."""
         if isinstance(error, Interrupted) and not self._call.done:
             resumed = InterruptedAt(error.reason, error.position, self._grant) if type(error) is InterruptedAt else None
-            self._spawn(self._admission.run_unary(self._method, self._request, self._call, resumed))
+            self._route(resumed)
             return
+        if not self._routed:
+            self._admission.record_failure(self._method, self._call, self._grant, error)
         if isinstance(error, SynodError):
             error = self._admission.to_rpc_error(error)
         if isinstance(error, RpcError):

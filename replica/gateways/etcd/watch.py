@@ -71,6 +71,13 @@ def _to_reason(error: RpcError) -> str:
 _DENIED: Final = _to_reason(errors.PERMISSION_DENIED.error())
 
 
+def _find_refusal(response: pb.WatchResponse | SerializedMessage) -> str:
+    """Return why a watch was canceled, if that was for one of Synod's limits."""
+    if isinstance(response, SerializedMessage) or not response.cancel_reason.startswith("synod: "):
+        return ""
+    return response.cancel_reason.removeprefix("synod: ")
+
+
 class WatchService:
     """The `Watch` service."""
 
@@ -107,6 +114,7 @@ class WatchService:
                 takes_stream=True,
                 rejection=self._reject,
                 relay=WatchRelay,
+                find_refusal=_find_refusal,
             )
         ]
 

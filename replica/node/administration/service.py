@@ -13,7 +13,6 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any, Final, cast
 
-from google.protobuf.json_format import MessageToDict
 from prometheus_client import generate_latest
 
 from replica import __version__
@@ -24,6 +23,7 @@ from replica.kv.objects import ObjectDigest
 from replica.kv.retention import Retention
 from replica.node import weak_options
 from replica.node.availability import Condition
+from replica.node.clients.audit import describe_outcome
 from replica.node.clients.callers import name_caller
 from replica.node.clients.single_sign_on import SingleSignOn
 from replica.node.cluster.link_shapes import save_shapes
@@ -71,16 +71,14 @@ def _audited(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., C
 
     @functools.wraps(method)
     async def call(self: AdminService, request: Any, context: Any) -> Any:
-        outcome = "ended early"
+        outcome = "done"
         try:
             reply = await method(self, request, context)
-            outcome = "done"
-        except Exception as error:
-            outcome = f"refused: {error.details() if isinstance(error, RpcError) else error}"
+        except BaseException as error:
+            outcome = describe_outcome(error)
             raise
         finally:
-            fields = MessageToDict(request, preserving_proto_field_name=True)
-            self._engine.log.info("audit", action=method.__name__, **CALLER.get(), request=fields, outcome=outcome)
+            self._audit(method.__name__, request, outcome)
         return reply
 
     return call
@@ -116,6 +114,10 @@ class AdminService(wire.AdminServicer):
         self._upgrader = upgrader
         self._single_sign_on = single_sign_on
         self._backups = BackupSender(engine, disk, snapshots)
+
+    def _audit(self, action: str, request: Any, outcome: str) -> None:
+        names = dict(CALLER.get())
+        self._engine.access.audit_log.record_call(names.pop("by"), action, request, outcome, **names)
 
     def _require_member(self, cluster: str = "") -> None:
         if not self._engine.started:
@@ -254,6 +256,7 @@ class AdminService(wire.AdminServicer):
             applied=digest.applied, revision=digest.revision, digest=digest.digest, keys=digest.keys
         )
 
+    @_audited
     async def Verify(self, request: wire.VerifyRequest, context: Any) -> wire.VerifyReply:  # noqa: N802
         """Run a consistency check of all members."""
         self._require_member()
@@ -305,12 +308,13 @@ class AdminService(wire.AdminServicer):
     async def Backup(self, request: wire.BackupRequest, context: Any) -> AsyncIterator[wire.BackupChunk]:  # noqa: N802
         """Stream this replica's data."""
         self._require_member()
-        self._engine.log.info("audit", action="Backup", **CALLER.get(), outcome="started")
+        self._audit("Backup", request, "started")
         chunks = self._backups.stream(request.at_least, request.base_source, request.base_revision)
         async with aclosing(chunks):
             async for chunk in chunks:
                 yield chunk
 
+    @_audited
     async def RecordBackup(  # noqa: N802
         self, request: wire.RecordBackupRequest, context: Any
     ) -> wire.RecordBackupReply:
@@ -318,6 +322,7 @@ class AdminService(wire.AdminServicer):
         await asyncio.to_thread(self._disk.storage.directory.record_backup)
         return wire.RecordBackupReply()
 
+    @_audited
     async def RecordFindings(  # noqa: N802
         self, request: wire.RecordFindingsRequest, context: Any
     ) -> wire.RecordFindingsReply:

@@ -1,20 +1,35 @@
-"""The audit log of access control: denials, and changes of users, roles and tokens. It never holds a secret."""
+"""The audit log: denials, administrative calls, and changes of users, roles and tokens. It never holds a secret."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
+from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
 from msgspec.structs import asdict
 
+from replica.client.errors import SynodError
 from replica.kv import operations as kv
 from replica.node.telemetry.logs import Logger
 from replica.node.telemetry.metrics import NodeMetrics
+from replica.rpc import RpcError
 
 DENIALS_PER_S_MAX: Final = 100
-"""Further denials within a second are only counted, so that no client can fill the disk. So are further logins."""
+"""Further denials within a second are only counted, so that no client can fill the disk. So are further logins,
+and further administrative calls.
+"""
+
+
+def describe_outcome(error: BaseException) -> str:
+    """Return the outcome of an administrative call that has raised ``error``."""
+    if not isinstance(error, Exception):
+        return "ended early"
+    if isinstance(error, SynodError):
+        return f"{'unknown' if error.may_have_taken_effect else 'refused'}: {error.reason}"
+    return f"refused: {error.details() if isinstance(error, RpcError) else error}"
 
 
 class AuditLog:
@@ -34,6 +49,16 @@ class AuditLog:
         self._metrics.access_denied += 1
         if self._within_limit("denied"):
             self._log().warning("audit", action=action, by=by, **names, outcome=f"denied: {reason}")
+
+    def record_call(
+        self, by: str, action: str, request: Message | Mapping[str, object], outcome: str, **names: str
+    ) -> None:
+        """Log an administrative call of either API."""
+        # Any client can have its calls refused, which must not crowd out the lines of those that took effect.
+        if self._within_limit("refused" if outcome.startswith("refused") else "administrative"):
+            if isinstance(request, Message):
+                request = MessageToDict(request, preserving_proto_field_name=True)
+            self._log().info("audit", action=action, by=by, **names, request=request, outcome=outcome)
 
     def record_applied(self, by: str, operation: kv.AnyOperation, result: kv.AnyResult, **names: str) -> None:
         """Log an operation that the state machine denied, or one that changes access control."""

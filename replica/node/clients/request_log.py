@@ -19,7 +19,9 @@ from replica.node.telemetry.waits import WaitHistory, to_fields
 from replica.rpc import Call, Status
 from replica.wire import typed as wire
 
+from .callers import name_caller
 from .descriptions import describe_command, describe_message, describe_reads
+from .refusals import RefusalLog
 
 SLOW_S: Final = 0.5
 """A request that takes longer is logged. A write across continents takes less."""
@@ -27,6 +29,11 @@ SLOW_S: Final = 0.5
 WRITE: Final = "/synod.v1.Session/Write"
 READ: Final = "/synod.v1.Session/Read"
 """The names of the batches on a native stream."""
+
+ATTACH: Final = "/synod.v1.Session/Attach"
+WATCH: Final = "/synod.v1.Session/Watch"
+
+_REFUSALS: Final = frozenset({wire.Code.OVERLOADED, wire.Code.STORAGE_FULL})
 
 _WAITING_BY_DESIGN: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/synod.v1.Admin/")
 _REPLICATED: Final = (WRITE, READ, "/etcdserverpb.KV/", "/etcdserverpb.Lease/")
@@ -36,7 +43,8 @@ _REPLICATED: Final = (WRITE, READ, "/etcdserverpb.KV/", "/etcdserverpb.Lease/")
 class RequestLog:
     """The requests of one replica."""
 
-    def __init__(self, log: Logger, metrics: RequestMetrics, waits: WaitHistory) -> None:
+    def __init__(self, log: Logger, metrics: RequestMetrics, waits: WaitHistory, refusals: RefusalLog) -> None:
+        self.refusals = refusals
         self._metrics = metrics
         self.methods = metrics.methods
         self._waits = waits
@@ -92,11 +100,13 @@ class RequestLog:
 class StreamRequests:
     """The unanswered batches of one native stream. A write batch that is split counts once for each command."""
 
-    __slots__ = ("_client", "_log", "_reads", "_writes")
+    __slots__ = ("_client", "_log", "_reads", "_writes", "caller")
 
     def __init__(self, log: RequestLog, client: str) -> None:
         self._log = log
         self._client = client
+        self.caller = name_caller({}, client, None)
+        """The client's name in the log of refusals."""
         self._writes: dict[int, tuple[float, Command]] = {}
         self._reads: dict[int, tuple[float, bytes]] = {}
 
@@ -127,8 +137,15 @@ class StreamRequests:
         if (entry := self._reads.pop(id_, None)) is not None:
             self._record(READ, *entry, error)
 
+    def record_refusal(self, path: str, code: wire.Code, message: str) -> None:
+        """Record an error, if it is a refusal."""
+        if code in _REFUSALS:
+            self._log.refusals.record(self.caller, path, message)
+
     def on_rejection(self, rejection: wire.Rejection) -> None:
         """Record the failure of what ``rejection`` covers, which may have been refused before it was timed."""
+        path = WRITE if rejection.count else READ if rejection.read_id else ATTACH
+        self.record_refusal(path, rejection.code, rejection.message)
         error, sequence = wire.Code.Name(rejection.code), rejection.first_sequence
         if rejection.count and sequence in self._writes:
             while sequence < rejection.first_sequence + rejection.count and sequence in self._writes:
@@ -137,8 +154,8 @@ class StreamRequests:
                 sequence += count
         elif not rejection.count and rejection.read_id in self._reads:
             self.end_read(rejection.read_id, error)
-        elif rejection.count or rejection.read_id:  # any other rejects the handshake
-            method = self._log.methods[WRITE if rejection.count else READ]
+        elif path != ATTACH:
+            method = self._log.methods[path]
             method.untimed += 1
             method.errors[error] += 1
 

@@ -47,7 +47,7 @@ from replica.wire import typed as wire
 
 from .access import Credentials
 from .backend import Backend
-from .callers import Callers
+from .callers import Callers, name_caller
 from .epoch_pause import EpochPause
 from .reads import Reads
 from .request_log import RequestLog, StreamRequests
@@ -66,6 +66,8 @@ RESPONSE_FRAME_BYTES_MAX: Final = 8 << 20
 """Limit on the responses in one frame, whatever ``limits.frame_bytes_max`` is. Clients accept 16 MiB, and the last
 response may exceed this limit.
 """
+
+_DENIALS: Final = frozenset({kv.Failure.UNAUTHENTICATED, kv.Failure.PERMISSION_DENIED})
 
 
 class Sessions:
@@ -155,6 +157,8 @@ class Sessions:
         """Count an authenticated stream towards its client's limits, once."""
         if self.callers is not None and stream.credentials and not (stream.caller or stream.refusal or stream.ended):
             stream.caller = self.callers.enter(call.auth, call.peer, stream.grant)
+            if stream.requests is not None:
+                stream.requests.caller = stream.caller.name
 
     def detach(self, stream: ClientStream) -> None:
         """Release a stream that has ended. Its in-flight commands may still take effect."""
@@ -178,14 +182,27 @@ class Sessions:
         self._access.refresh_all(list(self._streams))
 
     def audit(self, outcome: Outcome, *, local: bool) -> bool:
-        """Log a command's denials and auth changes if its client is ``local``. Return True if rights have changed."""
+        """Log a command's audited operations if its client is ``local``. Return True if rights have changed."""
         access, changed = self._backend.access, False
         for principal, operation, result in outcome.audited or ():
+            if isinstance(operation, kv.Compact) and not (isinstance(result, kv.Failed) and result.code in _DENIALS):
+                self._audit_compaction(outcome.session, operation, result)
+                continue
             changed = changed or not (isinstance(result, kv.Failed) or isinstance(operation, kv.LoginOperation))
             if local:
                 by, names = access.describe(principal)
                 access.audit_log.record_applied(by, operation, result, **names)
         return changed
+
+    def _audit_compaction(self, session: int, operation: kv.Compact, result: kv.AnyResult) -> None:
+        """Log a compaction by a local client. A gateway logs its clients' calls, and retention is no client's."""
+        stream = self.by_session.get(session)
+        if stream is None or (client := stream.credentials) is None:
+            return
+        grant, outcome = stream.grant, f"refused: {result.message}" if isinstance(result, kv.Failed) else "done"
+        by = stream.caller.name if stream.caller and grant is None else name_caller({}, client.peer, grant)
+        names = {} if grant is None else grant.names
+        self._backend.access.audit_log.record_call(by, "Compact", {"revision": operation.revision}, outcome, **names)
 
     def report_progress(self, now: float, *, applying: bool) -> None:
         """Send a keep-alive to clients that wait for a sliced read or, with ``applying``, for any request.

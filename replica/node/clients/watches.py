@@ -53,6 +53,7 @@ from replica.node.telemetry.lag import LagMonitor, describe_keys
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
+from .request_log import WATCH
 from .stream import ClientStream, WatchUpdate
 from .wake_queue import WakeQueue
 from .watch_index import Watch, WatchGroup, WatchIndex, is_live, live_watches
@@ -204,6 +205,8 @@ class Watches:
         if refusal is None and self.count >= self._limits.watches_max:
             refusal = wire.Code.OVERLOADED, f"this replica has {self.count} watches already"
         if refusal is not None:
+            if stream.requests is not None:
+                stream.requests.record_refusal(WATCH, *refusal)
             self._put(stream, WatchUpdate.ended((request.id,), refusal[0], refusal[1], request.revision))
             stream.wake()
             return

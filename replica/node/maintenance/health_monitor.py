@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from replica.client.status import WRITES_REFUSED
 from replica.consensus.frontiers import reach
 from replica.consensus.timing import describe_long_timeouts
 from replica.kv.history import History
@@ -26,6 +27,7 @@ from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.telemetry.health_state import Check, Problem
 from replica.node.telemetry.waits import Wait
 from replica.transport.security import replica_name
+from replica.wire import typed as wire
 
 from .certificates import CertificateCheck
 from .health_checks import ApplyLagCheck, PeerCheck, SyncStallCheck
@@ -115,6 +117,7 @@ class HealthMonitor:
                 if not (state.connected and state.heard)
             }
             problems += self._peers.problems(now, down)
+            problems += self._write_problems()
             if not reason and lacks_quorum(engine, self._links.transport):
                 reason = "too few members are reachable for a quorum"
             if engine.state.ordered is not None:
@@ -147,6 +150,12 @@ class HealthMonitor:
             left = f"{engine.config.data}: the file system has {space.free_bytes >> 20} MiB left"
             yield Problem(Check.FREE_SPACE, f"{left}, and writes are rejected below {reserve >> 20} MiB")
 
+    def _write_problems(self) -> Iterator[Problem]:
+        """A replica that takes no proposals refuses no writes, and one that has yet to ask its peers may step down."""
+        refusal = self._engine.availability.refusal(gateway=True)
+        if refusal is not None and refusal[0] == wire.Code.STORAGE_FULL and self._engine.driver.status().accepting:
+            yield Problem(Check.WRITES, f"{WRITES_REFUSED} for lack of disk space")
+
     def _alarm_problems(self, history: History) -> Iterator[Problem]:
         if not self._engine.config.etcd.enabled:
             return
@@ -157,6 +166,7 @@ class HealthMonitor:
         if alarm is not None and msgspec.msgpack.decode(alarm.value):
             message = "the alarm NOSPACE is raised, so etcd's clients cannot add data: run `etcdctl alarm disarm`"
             yield Problem(Check.FREE_SPACE, message, subject="alarm")
+            yield Problem(Check.WRITES, f"{WRITES_REFUSED} from etcd's clients", subject="alarm")
 
     def _certificate_problems(self) -> Iterator[Problem]:
         engine = self._engine

@@ -72,6 +72,7 @@ async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig], make_gate
     try:
         replica = Replica(config, logger, make_gateway)
         loop.add_signal_handler(signal.SIGHUP, reload, replica, reread)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])  # `synod serve` has held it back until now
         await replica.start()
     except NodeFailure as failure:
         return _report_failure(failure, config)

@@ -16,6 +16,7 @@ import msgspec
 from replica.consensus.interface import ConfigurationError
 from replica.node.config import NodeConfig, SecurityConfig
 from replica.node.replica import Replica
+from replica.node.startup import PROTOCOL_REMEDY
 from replica.node.telemetry.logs import Logger, configure_standard_logging, make_logger
 
 RELOADED: Final = ("log", "snapshot", "compaction", "integrity", "members")
@@ -50,6 +51,10 @@ def reload(replica: Replica, read: Callable[[], NodeConfig]) -> None:
     if "members" in applied and engine.started:
         replica.links.connect()
     later = [name for name in changed if name not in applied and name not in STARTUP_ONLY]
+    if (old.protocol.name, old.protocol.options) != (new.protocol.name, new.protocol.options):
+        engine.log.warning("the protocol in the file is ignored, also at the next start", remedy=PROTOCOL_REMEDY)
+        if old.protocol.timeout_overrides == new.protocol.timeout_overrides:
+            later.remove("protocol")
     engine.log.info("configuration reloaded", changed=applied, at_the_next_start=later)
     warn_of_readable_secrets(engine.config.security, engine.log)
 

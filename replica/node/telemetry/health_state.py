@@ -22,6 +22,7 @@ class Check(StrEnum):
 
     SYNC_STALL = "sync_stall"
     FREE_SPACE = "free_space"
+    WRITES = "writes"
     CERTIFICATE = "certificate"
     CERTIFICATE_EXPIRY = "certificate_expiry"
     TOKENS = "tokens"

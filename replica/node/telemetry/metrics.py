@@ -121,6 +121,7 @@ class NodeMetrics(Collector):
         self.operations_proposed = 0
         self.operations_applied = 0
         self.operations_refused = 0
+        self.refusals = 0
         self.reads_served = 0
         self.reads_by_method: Counter[str] = Counter(local=0)
         self.checkpoints = 0
@@ -185,6 +186,7 @@ class NodeMetrics(Collector):
             ("operations_proposed", "Operations proposed to the protocol.", self.operations_proposed),
             ("operations_applied", "Operations applied to the state.", self.operations_applied),
             ("operations_refused", "Operations rejected before or after being proposed.", self.operations_refused),
+            ("refusals", "Clients' requests refused for a limit, an overload or a lack of space.", self.refusals),
             ("reads_served", "Reads answered.", self.reads_served),
             ("log_commits", "Group commits of the log.", self.sync_seconds.count),
             ("state_commits", "Checkpoints of the state.", self.checkpoints),

@@ -77,7 +77,8 @@ class GoClient:
         raise AssertionError
 
     async def stream(self, method, node=None, *, require_leader=False):
-        """Open a stream. Its requests are dictionaries of fields. Raises `RpcError` if the login fails."""
+        """Log in, and open a stream. Its requests are dictionaries of fields. Raises `RpcError` if the login fails."""
+        self.forget_token()
         path, request, response = _describe(method)
         metadata = await self._metadata(node, require_leader)
         channel = await self._pick(node)

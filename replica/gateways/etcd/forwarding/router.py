@@ -14,11 +14,12 @@ from collections.abc import AsyncGenerator, AsyncIterator, Container, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
+from replica.access.passwords import parse_password_token
 from replica.client.errors import Importing, SynodError, Unavailable
 from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
-from replica.gateways.etcd.admission import REOPEN_INTERVAL_S, REQUIRE_LEADER, AdmissionController
+from replica.gateways.etcd.admission import REOPEN_INTERVAL_S, REQUIRE_LEADER, AdmissionController, token_of
 from replica.gateways.etcd.positions import Committed, InterruptedAt
 from replica.gateways.etcd.services import Caller, CallState, Method
 from replica.gateways.store import REQUEST_TIMEOUT_S, Store
@@ -50,6 +51,7 @@ class Router:
         self._client = ForwardingClient(store, peers, self._upstreams)
         self._clock = asyncio.get_running_loop().time
         self.admit = admission.admit
+        self.record_failure = admission.log.record_failure
         self.forwarded_calls = 0
         """The unary calls that run at another member, and the calls that wait for one."""
         self._availability.on_set = self._on_condition
@@ -107,6 +109,31 @@ class Router:
             raise errors.NO_LEADER.error()
         return HERE
 
+    def _exposes_password(self, request: Any, caller: Caller) -> bool:
+        """Return True if forwarding would send a password in plain text that its client has sent over TLS."""
+        security = self._store.engine.config.security
+        if security.peer.certificate or not security.client.certificate:
+            return False
+        return bool(getattr(request, "password", "")) or parse_password_token(token_of(caller)) is not None
+
+    async def _keep_password(self, method: Method, caller: Caller) -> ReplicaId:
+        """Return `HERE` for a call that must not be forwarded. If it cannot run here, send its client elsewhere."""
+        if not (problem := self._availability.watch_problem):
+            return HERE
+        if errors.is_go_client(caller.metadata) and not (method.streams or method.open):
+            await asyncio.sleep(RETRY_PAUSE_S)
+            raise errors.RETRY_ELSEWHERE.error()
+        raise Unavailable(f"{problem}; without peer TLS it forwards no password, so call another member")
+
+    async def _choose(
+        self, method: Method, request: Any, caller: Caller, unable: Container[ReplicaId], *, resumes: bool
+    ) -> ReplicaId:
+        """Return the member for a call's next attempt, or `HERE`."""
+        peer = await (self._place_resumed(caller, unable) if resumes else self._place(method, caller))
+        if peer != HERE and self._exposes_password(request, caller):
+            return await self._keep_password(method, caller)
+        return peer
+
     async def _place_resumed(self, caller: Caller, unable: Container[ReplicaId]) -> ReplicaId:
         """Like `_place`, for a call that continues from a position, which the members in ``unable`` cannot do."""
         upstreams, deadline = self._upstreams, self._clock() + REQUEST_TIMEOUT_S
@@ -156,7 +183,7 @@ class Router:
     async def _move_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
         unable: set[ReplicaId] = set()
         while True:
-            peer = await (self._place_resumed(caller, unable) if state.position else self._place(method, caller))
+            peer = await self._choose(method, request, caller, unable, resumes=state.position is not None)
             is_last_resort = peer == HERE and bool(self._availability.watch_problem)
             try:
                 if peer == HERE:
@@ -200,7 +227,7 @@ class Router:
         try:
             while True:
                 resumes = relay is not None and relay.needs_resume
-                peer = await (self._place_resumed(caller, unable) if resumes else self._place(method, caller))
+                peer = await self._choose(method, request, caller, unable, resumes=resumes)
                 is_last_resort = peer == HERE and bool(self._availability.watch_problem)
                 attempt = request if relay is None else relay.begin(forwarded=peer != HERE)
                 try:
