@@ -213,8 +213,10 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, cond
             assert scene.node.engine.is_leader() == (role == "leader")
             failures = []
             async with ROWS[condition](scene):
+                stalled_at = time.time()
                 await eventually(lambda: condition in scene.node.engine.availability, condition.name)
-                began = time.time()
+                # A follower's calls move from wherever they wait, so they count from the moment that its disk stops.
+                began = stalled_at if (condition, role) == (Condition.STALLED_DISK, "follower") else time.time()
                 if is_partition:
                     await asyncio.sleep(20)  # the fault outlasts the leases
                 while time.time() < began + LASTS_S:

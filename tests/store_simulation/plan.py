@@ -59,4 +59,6 @@ def draw_plan(random, protocol, needs=()):
         authentication=random.random() < 0.25 or "authentication" in needs,
     )
     plan.settings["etcd.login_ttl_s"] = random.choice([LOGIN_TTL_S, 3600])
+    if "sync thread" in needs:
+        plan.settings["sync_mode"] = "thread"
     return plan

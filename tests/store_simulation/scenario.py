@@ -45,8 +45,7 @@ async def run_seed(
     faults, operations = choose(faults, FAULTS, 2, 6), choose(operations, OPERATIONS, 1, 3)
     workloads = choose(workloads, WORKLOADS, 2, 4)
     needs = {need for name in workloads for need in WORKLOADS[name].needs}
-    if sickness == "pause":
-        needs.add("rate limit")
+    needs |= {"pause": {"rate limit"}, "stall": {"sync thread"}}.get(sickness, set())
     cluster = Cluster(draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs))
     SCHEDULER.log(f"PLAN {cluster.plan} {faults} {operations} {workloads}")
     await cluster.start(dict.fromkeys(["Probe", "EtcdProbe", *workloads]))
@@ -95,7 +94,7 @@ async def _make_a_member_sick(cluster, kind, random):
     if kind == "pause":
         await check_paused_renewals(cluster, random)
     elif may_be_sick(cluster, node, kind):
-        await check_sick_member(cluster, node, kind, random.choice([0.3, 2, 7]), random)
+        await check_sick_member(cluster, node, kind, random.choice([0.3, 2, 9]), random)
 
 
 async def _finish(clients):

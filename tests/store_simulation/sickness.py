@@ -172,19 +172,22 @@ class Standby:
     """A candidate that waits at one member during the whole phase, and there observes another, vacant election."""
 
     def __init__(self, cluster, random, node):
-        self._go = GoClient(cluster, random, ROOT if cluster.plan.authentication else "")
+        user = ROOT if cluster.plan.authentication else ""
+        self._go = GoClient(cluster, random, user)
+        self._candidate = GoClient(cluster, random, user, renews_login=False)  # a second call would lose its place
         self._cluster, self._node = cluster, node
         self._observed, self._proclaimed = [], []
         self.is_ready = self.is_finishing = False
 
-    async def _call(self, method, node=None, timeout_s=TIMEOUT_S, **fields):
+    async def _call(self, method, **fields):
         healthy = next(each for each in self._cluster.members if each is not self._node)
-        return await self._go.call(method, node or healthy, timeout_s=timeout_s, **fields)
+        return await self._go.call(method, healthy, timeout_s=TIMEOUT_S, **fields)
 
     async def run(self):
         first, second = [(await self._call("Lease/LeaseGrant", TTL=600)).ID for _ in range(2)]
         leader = (await self._call("Election/Campaign", name=b"standby", lease=first)).leader
-        waiting = asyncio.create_task(self._call("Election/Campaign", self._node, 600, name=b"standby", lease=second))
+        campaign = self._candidate.call("Election/Campaign", self._node, timeout_s=600, name=b"standby", lease=second)
+        waiting = asyncio.create_task(campaign)
         observing = asyncio.create_task(self._observe())
         await asyncio.sleep(LOGIN_TTL_S + 0.5)
         self.is_ready = True

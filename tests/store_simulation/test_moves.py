@@ -204,6 +204,41 @@ async def test_an_upstream_that_stalls_too_hands_its_calls_back(ending):
 
 
 @simulated
+async def test_an_upstream_that_is_cut_off_from_the_origin_takes_its_waiter_out_of_the_queue():
+    cluster, _, node = await start(replicas=5)
+    async with stalled(node):
+        waiter = asyncio.create_task(Client(node, metadata=())("", "Lock", name=b"held", lease=8))
+        await asyncio.sleep(0.5)
+        upstream = upstream_of(cluster, node)
+        with faults.partition([node.machine], [upstream.machine]):
+            async with stalled(upstream):
+                await asyncio.sleep(5)
+                assert not cluster.leader.state.history.latest(b"held/8")
+        with pytest.raises(RpcError, match=errors.TIMED_OUT.text):
+            await waiter
+
+
+@simulated
+async def test_an_origin_that_takes_no_positions_repeats_only_a_lock():
+    header = forwarding_client.CallHeader
+    forwarding_client.CallHeader = lambda *fields: header(*fields[:-2])  # as release 0.10.0
+    cluster, _, node = await start(replicas=5)
+    async with stalled(node):
+        client = Client(node, metadata=())
+        waiter = asyncio.create_task(client("", "Lock", name=b"held", lease=8))
+        await asyncio.sleep(0.5)
+        with faults.delay_syncs(upstream_of(cluster, node).machine, inf):
+            await client("", "Txn", success=[PUT])
+            await asyncio.sleep(0.02)
+            with pytest.raises(RpcError, match=errors.TIMED_OUT.text):
+                await client("", "Txn", success=[PUT, GET])
+            await asyncio.sleep(5)
+            await client("", "Unlock", key=b"held/7")
+            assert (await waiter).key == b"held/8"
+            assert (await client("", "Range", key=b"k")).kvs[0].version == 3
+
+
+@simulated
 async def test_a_resumed_waiter_outlives_its_upstream_and_returns():
     cluster, _, node = await start(replicas=5)
     client = Client(node, metadata=())

@@ -9,16 +9,18 @@ import pytest
 from msgspec.structs import replace
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import password_token
 from replica.gateways.etcd.admission import REQUIRE_LEADER
-from replica.gateways.etcd.forwarding.protocol import FORWARD, CallHeader, Origin, Readiness
+from replica.gateways.etcd.forwarding.protocol import FORWARD, RESUME, CallHeader, Origin, Readiness
 from replica.gateways.etcd.forwarding.upstreams import Upstreams
+from replica.gateways.etcd.positions import Committed, Queued
 from replica.gateways.etcd.services import CallLogin
 from replica.kv.auth.records import Principal, Proof
 from replica.node.availability import Availability, Condition
 from replica.node.maintenance import housekeeping
-from replica.rpc import Channel, RpcError
+from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd_auth import READWRITE, UsersClient
+from tests.support.etcd_auth import READWRITE, UsersClient, path_of, request_of
 from tests.support.nodes import eventually, free_addresses, nodes
 
 
@@ -142,6 +144,64 @@ async def test_an_uncertified_newcomer_cannot_vouch_for_a_user(tmp_path):
             ):
                 with pytest.raises(RpcError, match=error):
                     await peer.unary(FORWARD, request, metadata=metadata)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("method", "position", "error"),
+    [
+        ("Txn", Committed(1, (True,)), "permission denied"),
+        ("Lock", Queued(7, 1), "permission denied"),
+        ("Compact", Committed(1), "permission denied"),
+        ("DeleteRange", Committed(99, (True,)), "cannot have reached"),
+        ("DeleteRange", Committed(1, ()), "cannot have reached"),
+        ("DeleteRange", Queued(7, 1), "cannot have reached"),
+        ("LeaseGrant", Committed(1), "cannot have reached"),
+    ],
+)
+async def test_a_made_up_position_gains_an_uncertified_newcomer_nothing(tmp_path, method, position, error):
+    fields = {"Txn": {"success": [{"request_range": {"key": b"secret"}}]}, "DeleteRange": {"key": b"k"}}.get(method, {})
+    async with (
+        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
+        Channel(await start_with_newcomer(cluster)) as channel,
+        Channel(cluster.members[1][0]) as peer,
+    ):
+        client = UsersClient(channel)
+        await client.enable()
+        await client.add_user("ann", (READWRITE, b"k", b""), password="p")
+        await client("", "Authenticate", name="ann", password="p")
+        await client("root", "Put", key=b"secret")
+        login, token = CallLogin(Principal(Proof.CERTIFICATE, "root").encode()), [("token", client.tokens["ann"])]
+        header = CallHeader(Origin("test", ()), path_of(method)[1:], token, "", "", 0, login, position)
+        messages = [msgspec.msgpack.encode(header), request_of(method, **fields).SerializeToString()]
+        metadata = cluster.running[2].links.transport.introduction()
+        with pytest.raises(RpcError, match=error):
+            await peer.stream_stream(RESUME)(iter(messages), metadata=metadata).read()
+
+
+@pytest.mark.heavy
+async def test_no_password_is_forwarded_from_tls_to_plain_text(tmp_path):
+    ca = CertificateAuthority(tmp_path / "certs")
+    settings = [tls_settings(ca, number, "client") | {"security__client__authority": ""} for number in (1, 2)]
+    files = TlsFiles(authority=str(ca.client("ann").authority))
+    async with (
+        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
+        Channel(await start_with_newcomer(cluster, *settings), files) as channel,
+        Channel(cluster.members[1][1], files) as direct,
+    ):
+        member = UsersClient(direct)
+        await member.enable()
+        newcomer = UsersClient(channel, member.tokens | {"basic": password_token("root", "secret")})
+        await newcomer("root", "Put", key=b"k")
+        await newcomer("root", "UserAdd", name="ann", options={"no_password": True})
+        for user, method, fields in (
+            ("", "Authenticate", {"name": "root", "password": "secret"}),
+            ("root", "UserAdd", {"name": "bob", "password": "p"}),
+            ("root", "UserChangePassword", {"name": "ann", "password": "p"}),
+            ("basic", "Range", {"key": b"k"}),
+        ):
+            with pytest.raises(RpcError, match=r"unavailable: .* forwards no password"):
+                await newcomer(user, method, **fields)
 
 
 @pytest.mark.heavy

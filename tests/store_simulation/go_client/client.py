@@ -40,7 +40,9 @@ def _was_not_begun(error):
 
 
 class GoClient:
-    def __init__(self, cluster, random, user=""):
+    def __init__(self, cluster, random, user="", *, renews_login=True):
+        """Without ``renews_login``, a call fails if its token is refused."""
+        self._renews_login = renews_login
         self.balancer = RoundRobin(cluster, random.randrange(60))
         self.lessor = Lessor(self, 1 + cluster.plan.drift)
         self._user, self._token = user, ""
@@ -69,7 +71,7 @@ class GoClient:
                     was_refused = True
                     continue
                 may_repeat = is_repeatable or error.details() == NO_CONNECTION
-                if error.details() == INVALID_TOKEN:
+                if error.details() == INVALID_TOKEN and self._renews_login:
                     self.forget_token()
                 elif not may_repeat or error.code() != Status.UNAVAILABLE or attempt >= ATTEMPTS_MAX:
                     raise

@@ -60,6 +60,19 @@ tests:
             exp_annotations:
               summary: A certificate of 1 expires soon.
               description: Replace the file that `synod status` names. No restart is needed.
+  - interval: 1m # only the leader refuses writes
+    input_series:
+      - { series: 'synod_health{job="synod", instance="1", check="writes"}', values: 0x9 1x30 }
+      - { series: 'synod_health{job="synod", instance="2", check="writes"}', values: 0x40 }
+    alert_rule_test:
+      - { eval_time: 8m, alertname: SynodWritesRefused, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: SynodWritesRefused
+        exp_alerts:
+          - exp_labels: { severity: critical, job: synod }
+            exp_annotations:
+              summary: The store refuses writes, for lack of disk space or because the alarm NOSPACE is raised.
+              description: "`synod status` says which. Free space, or delete and compact; or run `etcdctl alarm disarm`."
   - interval: 1m # one replica has outgrown its disk; the other only writes a merged layer for a while
     input_series:
       - { series: 'synod_state_bytes{job="synod", instance="1"}', values: 7x90 }

@@ -3,12 +3,14 @@
 import pytest
 
 from replica.kv import evaluation
+from replica.kv.features import LEVEL_8, LEVEL_9
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
     Add,
     CloseSession,
     Compare,
     Delete,
+    DeleteRange,
     DescribeLease,
     Failed,
     Failure,
@@ -23,6 +25,7 @@ from replica.kv.operations import (
     LeasesListed,
     ListLeases,
     Put,
+    RaiseFeatureLevel,
     Range,
     RevokeLease,
     Transaction,
@@ -159,6 +162,36 @@ def test_the_keys_of_one_lease_are_limited(replica, monkeypatch):
     together = Transaction((), (Put(b"d", b""), Put(b"c", b"", 1)))
     assert codes([replica.one(together)]) == [Failure.LEASES_FULL]
     assert replica.machine.revision == 2
+
+
+LEASED = [Put(key, b"", 1) for key in (b"a", b"b", b"c", b"d")]
+
+
+@pytest.mark.parametrize(
+    ("held", "operations", "at_level_8", "at_level_9"),
+    [
+        (0, [DeleteRange(b"x", b"y"), LEASED[0]], "0 keys live with lease 1, and 3 may", ""),
+        (3, LEASED[:3], "3 keys live with lease 1, and 3 may", ""),
+        (3, [LEASED[3], Delete(b"a")], "3 keys live", ""),
+        (3, [LEASED[3], Put(b"a", b"")], "3 keys live", ""),
+        (2, [LEASED[2], Delete(b"c"), LEASED[3]], "2 keys live", ""),
+        (3, [LEASED[3], Delete(b"x1")], "3 keys live", "lease 1 would have 4 keys"),
+        (0, LEASED, "0 keys live", "lease 1 would have 4 keys"),
+        (1, LEASED[1:3], "", ""),
+    ],
+)
+@pytest.mark.parametrize("level", [LEVEL_8, LEVEL_9])
+def test_from_level_9_the_limit_counts_what_a_lease_is_left_with(
+    replica, monkeypatch, *, level, held, operations, at_level_8, at_level_9
+):
+    monkeypatch.setattr(evaluation, "LEASE_KEYS_MAX", 3)
+    replica.one(RaiseFeatureLevel(level), system=True)
+    replica.do(GrantLease(1), *LEASED[:held], *[Put(b"x%d" % number, b"") for number in range(3)])
+    before, result = replica.machine.revision, replica.one(Transaction((), tuple(operations)))
+    if problem := at_level_8 if level == LEVEL_8 else at_level_9:
+        assert (result.code, problem in result.message) == (Failure.LEASES_FULL, True)
+    assert replica.machine.revision == before + (not problem)
+    assert replica.one(DescribeLease(1)).count <= 3
 
 
 def test_puts_that_have_nothing_to_do_with_leases_stay_plain(replica):

@@ -271,6 +271,18 @@ def test_sighup_reloads_the_configuration_and_logs_what_changed(configuration, t
         assert (warning["file"], warning["mode"]) == (str(key), "0644")
 
 
+def test_sighup_during_the_start_reloads_later_and_an_edited_protocol_names_the_command(configuration):
+    hang_up = "import os, signal; from synod.cli import main, serve; load = serve._load; "
+    hang_up += "serve._load = lambda flags: (os.kill(os.getpid(), signal.SIGHUP), load(flags))[1]; main()"
+    with serving("--config", configuration, "--bootstrap", program=[sys.executable, "-c", hang_up]) as (process, _):
+        lines = map(json.loads, process.stderr)
+        assert next(line for line in lines if line["event"] == "configuration reloaded")["changed"] == []
+        configuration.write_text(configuration.read_text() + "[protocol.options]\nheartbeat_s = 0.07\n")
+        process.send_signal(signal.SIGHUP)
+        assert "synod protocol switch" in next(line for line in lines if "is ignored" in line["event"])["remedy"]
+        assert next(line for line in lines if line["event"] == "configuration reloaded")["at_the_next_start"] == []
+
+
 @pytest.mark.replica_failure("status 2")
 def test_with_json_logs_a_fatal_error_is_json_too(configuration):
     with serving("--config", configuration, "--bootstrap"):
