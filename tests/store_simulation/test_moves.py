@@ -165,6 +165,8 @@ async def test_a_standby_moves_with_its_place_and_its_expired_login(fault, endin
             await as_root("UserRevokeRole", name="ann", role="ann")
         await as_root("Unlock", key=b"held/7")
         await asyncio.wait([standby])
+        await asyncio.wait([third], timeout=2)
+        assert third.done() == (ending != "wins")
     if ending == "wins":
         assert (standby.result().leader.lease, third.done()) == (8, False)
         third.cancel()

@@ -145,8 +145,9 @@ class Method(msgspec.Struct, frozen=True):
 
     def abandon(self, request: Message, state: CallState, delay_s: float = 0.0) -> None:
         """Undo what a call has left behind that has failed after it moved; see `Continuation.abandon`."""
-        if state.position is not None and self.continuation is not None and self.continuation.abandon is not None:
-            self.continuation.abandon(request, state.position, delay_s)
+        rest = self.continuation
+        if rest is not None and rest.abandon is not None and type(state.position) is rest.kind:
+            rest.abandon(request, state.position, delay_s)
 
 
 def always(_request: object) -> bool:

@@ -15,6 +15,7 @@ from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import TOKEN_FIELDS
+from replica.gateways.etcd.positions import Position
 from replica.gateways.etcd.responses import Body, EncodedResponse, ResponseTooLarge
 from replica.gateways.etcd.services import JOINED_BYTES_MAX, Caller, CallState, Method, SerializedMessage
 from replica.gateways.store import Store
@@ -25,7 +26,18 @@ from replica.transport import Transport
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.transport.security import common_name
 
-from .protocol import ANSWERED, DECLINED, FORWARD, HANDOVER, POSITION_FIELD, RESPONSE_HEAD, RESUME, CallHeader
+from .protocol import (
+    ABANDON,
+    ANSWERED,
+    DECLINED,
+    FORWARD,
+    HANDOVER,
+    POSITION_FIELD,
+    RESPONSE_HEAD,
+    RESUME,
+    CallHeader,
+    FailedCall,
+)
 from .upstreams import Upstreams
 
 FORWARDED_FIELDS: Final = TOKEN_FIELDS | {errors.GO_CLIENT_FIELD}
@@ -90,6 +102,20 @@ class ForwardingClient:
             finally:
                 sender.cancel()
                 await asyncio.wait([sender])
+
+    async def abandon(self, peer: ReplicaId, method: Method, request: Message, position: Position) -> bool:
+        """Have a member undo a failed call's write. Return False if it certainly will not."""
+        if not self._peers.reaches(peer):
+            return False
+        data = msgspec.msgpack.encode(
+            FailedCall(f"{method.service}/{method.name}", request.SerializeToString(), position)
+        )
+        with self._upstreams.channel(peer) as channel:
+            try:
+                await channel.unary(ABANDON, data, metadata=self._peers.introduction())
+            except RpcError as error:
+                return not (error.status is Status.UNIMPLEMENTED or DECLINED in error.trailers)
+        return True
 
     @contextmanager
     def _open(

@@ -10,7 +10,8 @@ of them if it has no gateway. So no feature level is needed.
 
 An upstream that is interrupted after a call's write hands the position back. With it goes the duty to undo the write
 if the call fails, which two replicas must never both have. So the upstream sends `HANDOVER`, and keeps that duty unless
-the origin answers with the same. The origin takes it on only with the trailer `POSITION_FIELD`.
+the origin answers with the same. The origin takes it on only with the trailer `POSITION_FIELD`. An origin that cannot
+reach the leader passes the duty on with `ABANDON`, which takes a `FailedCall`. It keeps it only if that had no effect.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ SERVICE: Final = "synod.v1.EtcdForwarding"
 CHECK: Final = f"/{SERVICE}/Check"
 FORWARD: Final = f"/{SERVICE}/Forward"
 RESUME: Final = f"/{SERVICE}/Resume"
+ABANDON: Final = f"/{SERVICE}/Abandon"
 
 RESPONSE_HEAD: Final = struct.Struct(">QQ")
 """The size of a response, and the upstream's `Store.acknowledged`."""
@@ -61,6 +63,14 @@ class Origin(msgspec.Struct, frozen=True):
     cluster: str
     protections: tuple[str, ...]
     """See `replica.node.config.shared.protections_of`."""
+
+
+class FailedCall(msgspec.Struct, frozen=True):
+    """A call whose write is to be undone. Only a member may send it."""
+
+    method: str
+    request: bytes
+    position: Position
 
 
 class CallHeader(msgspec.Struct, frozen=True):

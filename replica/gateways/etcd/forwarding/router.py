@@ -20,7 +20,7 @@ from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import REOPEN_INTERVAL_S, REQUIRE_LEADER, AdmissionController, token_of
-from replica.gateways.etcd.positions import Committed, InterruptedAt
+from replica.gateways.etcd.positions import Committed, InterruptedAt, Queued
 from replica.gateways.etcd.services import Caller, CallState, Method
 from replica.gateways.store import REQUEST_TIMEOUT_S, Store
 from replica.node.availability import Condition
@@ -165,10 +165,10 @@ class Router:
         try:
             return await self._move_unary(method, request, caller, state)
         except asyncio.CancelledError:
-            method.abandon(request, state)
+            self._abandon(method, request, state)
             raise
         except (RpcError, SynodError) as error:
-            method.abandon(request, state)
+            self._abandon(method, request, state)
             if isinstance(state.position, Committed) and state.position.changed:
                 raise errors.after_write(error) from None
             if isinstance(error, RpcError):
@@ -179,6 +179,21 @@ class Router:
                 await asyncio.sleep(began + RETRY_PAUSE_S - self._clock())
                 raise errors.to_rpc_error(error) from None  # the fault says more than "no leader"
             raise self.to_rpc_error(error) from None
+
+    def _abandon(self, method: Method, request: Any, state: CallState) -> None:
+        """Undo the write of a call that has failed after it moved: here, unless only its upstream has a leader."""
+        peer, position, availability = self._upstreams.current, state.position, self._availability
+        if not isinstance(position, Queued):
+            return
+
+        async def ask_upstream() -> None:
+            if not await self._client.abandon(peer, method, request, position):
+                method.abandon(request, state)
+
+        if peer and Condition.ISOLATED in availability and not availability.reason:
+            self._store.engine.spawn(ask_upstream())
+        else:
+            method.abandon(request, state)
 
     async def _move_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
         unable: set[ReplicaId] = set()

@@ -40,6 +40,7 @@ from .protocol import (
     RESPONSE_HEAD,
     SERVICE,
     CallHeader,
+    FailedCall,
     Origin,
     Readiness,
 )
@@ -73,7 +74,9 @@ class ForwardingServer:
         """Register the service on the peer listener."""
         check: Any = self._check
         forward: Any = self._forward
+        abandon: Any = self._abandon
         handlers: dict[str, Any] = {
+            "Abandon": grpc.unary_unary_rpc_method_handler(abandon),
             "Check": grpc.unary_unary_rpc_method_handler(check),
             "Forward": grpc.stream_stream_rpc_method_handler(forward),
             "Resume": grpc.stream_stream_rpc_method_handler(forward),
@@ -91,6 +94,23 @@ class ForwardingServer:
         if readiness is not Readiness.UNAVAILABLE:
             self._authorize(context.call, _decode(request, Origin))
         return msgspec.msgpack.encode(readiness)
+
+    async def _abandon(self, data: bytes, context: Context) -> bytes:
+        try:
+            self._authorize_member(context.call)
+            failed = _decode(data, FailedCall)
+            method = self._find_method(failed.method)
+            request = _parse(method, failed.request)
+        except RpcError as error:
+            raise RpcError(error.status, error.details(), (DECLINED,)) from None
+        method.abandon(request, CallState(position=failed.position))
+        return b""
+
+    def _find_method(self, name: str) -> Method:
+        """Return a method that this replica can serve now. Raises `RpcError`."""
+        if self._readiness() is Readiness.UNAVAILABLE or name not in self._methods:
+            raise RpcError(Status.UNAVAILABLE, f"replica {self._engine.config.replica} cannot serve the call either")
+        return self._methods[name]
 
     def _authorize(self, call: Call, origin: Origin) -> bool:
         """Raise `RpcError` unless the origin may forward calls. Return True if its word about its clients counts."""
@@ -113,9 +133,7 @@ class ForwardingServer:
         return False
 
     def _admit(self, call: Call, header: CallHeader) -> tuple[Method, CallerInfo, CallLogin]:
-        if self._readiness() is Readiness.UNAVAILABLE or header.method not in self._methods:
-            raise RpcError(Status.UNAVAILABLE, f"replica {self._engine.config.replica} cannot serve the call either")
-        method = self._methods[header.method]
+        method = self._find_method(header.method)
         if not self._authorize(call, header.origin):
             return method, CallerInfo(header.metadata, {}, call.peer), CallLogin(resumed=header.login.resumed)
         self._store.acknowledged = max(self._store.acknowledged, header.acknowledged)
