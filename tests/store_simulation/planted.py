@@ -254,6 +254,7 @@ def native_observer_reads_the_present_value():
 def sick_member_refuses_its_calls():
     """As in release 0.9.0, where every third put failed."""
     Router._place = lambda *_: asyncio.sleep(0, result=HERE)
+    Router._is_stranded = lambda *_, **__: True
 
 
 @_bug("watches", "Counter", seconds=0, sickness="no_space")

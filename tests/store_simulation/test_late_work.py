@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from replica.kv import evaluation
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.operations import RaiseFeatureLevel
 from replica.kv.retention import read_retention
 from replica.node.engine import Engine
@@ -117,7 +118,8 @@ async def test_a_lease_lasts_although_each_answer_takes_half_of_its_ttl():
 @pytest.mark.parametrize("records_grants", [True, False])
 @simulated
 async def test_a_stalled_worker_spares_its_successor_whose_own_revocation_works(records_grants):
-    evaluation.LEVEL_8 += not records_grants
+    if not records_grants:
+        evaluation.LEVEL_8 = SUPPORTED_LEVEL + 1
     store = (await start_cluster(replicas=1)).connect()
     async with store.lease(2, lease=7, keep_alive=False):
         await asyncio.sleep(3)

@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from tests.support.marks import slow
 from tests.support.nightly import within_budget
 
 from .command import replay_command, run_with_bug
@@ -17,6 +18,9 @@ from .scripted import COMMAND, ROOT, require_linux, simulate
 NIGHTLY_SEEDS = 5000
 SHARD_SEEDS = 50
 SEARCH_SEEDS = 60
+
+NIGHTLY_BUGS = {"wait_for_an_apply_does_not_move", "moved_call_forgets_its_login", "moved_transaction_is_repeated"}
+"""Finding these takes several long seeds, and `test_moves` has a scripted test of each."""
 
 
 def check_seed(seed, **options):
@@ -67,7 +71,7 @@ def test_a_failure_prints_a_command_that_replays_it_with_the_logs():
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", [slow(name) if name in NIGHTLY_BUGS else name for name in BUGS])
 def test_random_seeds_find_a_planted_bug(name):
     results = (simulate(run_with_bug, seed=seed, plant=name, **BUGS[name].focus) for seed in range(SEARCH_SEEDS))
     assert any(result["violation"] and result["violation"][0] in BUGS[name].checks for result in results)

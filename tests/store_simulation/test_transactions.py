@@ -9,6 +9,7 @@ from replica.gateways.barrier import ReadBarrier
 from replica.gateways.etcd import transaction_runner
 from replica.gateways.store import Store
 from replica.kv import evaluation
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import RpcError
 
 from . import faults
@@ -71,7 +72,8 @@ async def test_every_kind_takes_one_round(authentication):
 @simulated
 async def test_optimistic_attempts_end_with_a_definite_error(reason):
     evaluation.COMPARED_KEYS_MAX = 1
-    transaction_runner.LEVEL_8 += reason == "level"
+    if reason == "level":
+        transaction_runner.LEVEL_8 = SUPPORTED_LEVEL + 1
     go, follower, writer = await start_contended()
     with pytest.raises(
         RpcError, match="nothing was changed.*" + {"size": "compare at most", "level": "upgrade"}[reason]

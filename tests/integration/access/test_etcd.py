@@ -153,7 +153,7 @@ async def test_enabling_authentication_ends_anonymous_streams(tmp_path):
         events = await watch(client, "", **APP)
         await client.enable()
         await client("root", "Put", **KEY)
-        assert await events.next() is Status.INVALID_ARGUMENT
+        assert await events.next() is Status.UNAVAILABLE  # so that its client logs in, and opens it again
 
 
 async def test_a_revoked_permission_ends_only_the_calls_that_need_it(client):

@@ -275,9 +275,9 @@ async def test_leases_count_as_writes_and_renewals_are_throttled(tmp_path):
             await asyncio.sleep(0.3)
             renewing = StreamClient(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
             began = asyncio.get_running_loop().time()
-            for _ in range(10):
+            for _ in range(10):  # one at a time, because copies that wait together share a renewal
                 renewing.send(pb.LeaseKeepAliveRequest(ID=7))
-            assert [(await renewing.next()).TTL for _ in range(10)] == [60] * 10
+                assert (await renewing.next()).TTL == 60
             assert asyncio.get_running_loop().time() - began > 0.8  # five at once, and five a second
 
 
