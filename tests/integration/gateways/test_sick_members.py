@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from deploy.security.certificates import CertificateAuthority
 from replica.access.passwords import password_token
+from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import REQUIRE_LEADER
 from replica.gateways.etcd.forwarding.protocol import FORWARD, RESUME, CallHeader, Origin, Readiness
 from replica.gateways.etcd.forwarding.upstreams import Upstreams
@@ -202,6 +203,9 @@ async def test_no_password_is_forwarded_from_tls_to_plain_text(tmp_path):
         ):
             with pytest.raises(RpcError, match=r"unavailable: .* forwards no password"):
                 await newcomer(user, method, **fields)
+        login = request_of("Authenticate", name="root", password="secret").SerializeToString()
+        with pytest.raises(RpcError, match=errors.RETRY_ELSEWHERE.text):
+            await channel.unary(path_of("Authenticate"), login, metadata=[(errors.GO_CLIENT_FIELD, "3.5")])
 
 
 @pytest.mark.heavy

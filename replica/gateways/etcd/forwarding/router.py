@@ -120,10 +120,12 @@ class Router:
         """Return `HERE` for a call that must not be forwarded. If it cannot run here, send its client elsewhere."""
         if not (problem := self._availability.watch_problem):
             return HERE
-        if errors.is_go_client(caller.metadata) and not (method.streams or method.open):
+        reason = f"{problem}; without peer TLS it forwards no password, so call another member"
+        self._admission.log.record_refusal(method, caller, None, reason)
+        if errors.is_go_client(caller.metadata) and not method.streams:
             await asyncio.sleep(RETRY_PAUSE_S)
-            raise errors.RETRY_ELSEWHERE.error()
-        raise Unavailable(f"{problem}; without peer TLS it forwards no password, so call another member")
+            raise errors.RETRY_ELSEWHERE.error()  # after any other error, its login fails for good
+        raise Unavailable(reason)
 
     async def _choose(
         self, method: Method, request: Any, caller: Caller, unable: Container[ReplicaId], *, resumes: bool
