@@ -205,7 +205,7 @@ async def test_no_password_is_forwarded_from_tls_to_plain_text(tmp_path):
                 await newcomer(user, method, **fields)
         login = request_of("Authenticate", name="root", password="secret").SerializeToString()
         with pytest.raises(RpcError, match=errors.RETRY_ELSEWHERE.text):
-            await channel.unary(path_of("Authenticate"), login, metadata=[(errors.GO_CLIENT_FIELD, "3.5")])
+            await channel.unary(path_of("Authenticate"), login, metadata=((errors.GO_CLIENT_FIELD, "3.5"),))
 
 
 @pytest.mark.heavy
