@@ -20,6 +20,7 @@ from replica.rpc.link import SocketAddress
 from replica.transport.security import CertificateFields
 
 from .errors import to_rpc_error
+from .positions import InterruptedAt, Position
 from .responses import EncodedResponse
 
 _LOG = logging.getLogger(__name__)
@@ -55,6 +56,8 @@ class Relay(Protocol):
     """A request whose response brings the relay up to date before a planned move."""
     cancellable: ClassVar[bool]
     """The handler may be cancelled at any time. Otherwise it raises `Interrupted` itself."""
+    needs_resume: bool
+    """Release 0.10 would not understand the next attempt."""
 
     def __init__(self, request: Any, /) -> None:
         """``request`` is the handler's argument. As an iterator, it must survive the cancellation of its reader."""
@@ -69,14 +72,38 @@ class Relay(Protocol):
         """Handle the end of an attempt."""
 
 
-class StreamLogin(msgspec.Struct):
-    """The caller that a stream was admitted for. It moves with the stream, whose token may have expired since."""
+class CallLogin(msgspec.Struct):
+    """The caller that a call was admitted for. It moves with the call, whose token may have expired since."""
 
     principal: bytes = b""
     login: bytes = b""
     """Both as in `Grant`."""
     resumed: bool = False
     """The client has had responses from an earlier attempt."""
+
+    def record(self, grant: Grant | None) -> None:
+        """Note the caller, unless it is anonymous."""
+        if grant is not None:
+            self.principal, self.login = grant.principal, grant.login
+
+
+class CallState(msgspec.Struct):
+    """What a call takes along to another member, besides its request. A stream's position is in its `Relay`."""
+
+    login: CallLogin = msgspec.field(default_factory=CallLogin)
+    position: Position | None = None
+
+
+class Continuation(NamedTuple):
+    """The rest of a unary method whose handler may raise `InterruptedAt`. Each callback takes request and position."""
+
+    kind: type[Position]
+    resume: Callable[[Any, Any, Grant | None], Awaitable[Any]]
+    """Returns the response, and writes nothing."""
+    abandon: Callable[[Any, Any, float], None] | None = None
+    """Undoes the write of a call that has failed, after a delay in seconds. At most one replica may call it, once."""
+    to_retry: Callable[[Any, Any], Message] | None = None
+    """Returns a request that the store recognises as a retry, for a member of release 0.10, which cannot resume."""
 
 
 class Method(msgspec.Struct, frozen=True):
@@ -110,6 +137,22 @@ class Method(msgspec.Struct, frozen=True):
     localize: Callable[[Any, Any], Message] | None = None
     """Takes a forwarded call's request and response, and replaces what the response says about the other member."""
     relay: type[Relay] | None = None
+    continuation: Continuation | None = None
+    is_administrative: Callable[[Any], bool] | None = None
+    """Takes a request, and returns True if the call gets an audit line. Changes of users get theirs when applied."""
+    find_refusal: Callable[[Any], str] | None = None
+    """Takes a stream's response, and returns the reason if it refuses a request."""
+
+    def abandon(self, request: Message, state: CallState, delay_s: float = 0.0) -> None:
+        """Undo what a call has left behind that has failed after it moved; see `Continuation.abandon`."""
+        rest = self.continuation
+        if rest is not None and rest.abandon is not None and type(state.position) is rest.kind:
+            rest.abandon(request, state.position, delay_s)
+
+
+def always(_request: object) -> bool:
+    """Return True, as `Method.is_administrative` of a method all of whose calls are."""
+    return True
 
 
 class CallerInfo(NamedTuple):
@@ -130,11 +173,16 @@ class Admission(Protocol):
     def admit(self, method: Method, caller: Caller) -> Grant | None:
         """Admit a call at once, and return its grant. After `AccessDenied` or `Interrupted`, use `run_unary`."""
 
+    def record_failure(self, method: Method, caller: Caller, grant: Grant | None, error: BaseException) -> None:
+        """Record the error of a call that has not gone through `run_unary`."""
+
     def to_rpc_error(self, error: SynodError) -> RpcError:
         """Convert the error of an admitted call."""
 
-    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
-        """Admit a unary call and return its response. Raises only `RpcError`."""
+    async def run_unary(
+        self, method: Method, request: Any, caller: Caller, interruption: InterruptedAt | None = None
+    ) -> Any:
+        """Admit a unary call, or resume it after an interruption, and return its response. Raises only `RpcError`."""
 
     def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Admit a streaming call and yield its responses. Raises only `RpcError`."""
@@ -150,11 +198,13 @@ class _PeerAdmission:
         self._authorize(call)
         return SYSTEM_GRANT
 
-    async def run_unary(self, method: Method, request: Any, call: Call) -> Any:
+    async def run_unary(self, method: Method, request: Any, call: Call, _interruption: object = None) -> Any:
         try:
             return await method.handler(request, self.admit(method, call))
         except SynodError as error:
             raise self.to_rpc_error(error) from None
+
+    def record_failure(self, _method: Method, _call: Call, _grant: Grant | None, _error: BaseException) -> None: ...
 
     def to_rpc_error(self, error: SynodError) -> RpcError:
         return to_rpc_error(error)
@@ -163,14 +213,26 @@ class _PeerAdmission:
 class _UnaryCall:
     """Serves one unary call. Most calls are unary, so this avoids the overhead of streams."""
 
-    __slots__ = ("_admission", "_call", "_grant", "_link", "_method", "_received", "_request", "_task", "_writable")
+    __slots__ = (
+        "_admission",
+        "_call",
+        "_grant",
+        "_link",
+        "_method",
+        "_received",
+        "_request",
+        "_routed",
+        "_task",
+        "_writable",
+    )
 
     def __init__(self, method: Method, admission: Admission | _PeerAdmission, call: Call) -> None:
         self._call = call
         self._link = call.link
         self._method = method
         self._admission = admission
-        self._received = False
+        self._received = self._routed = False
+        self._grant: Grant | None = None
         self._task: asyncio.Task[Any] | None = None
         self._writable: asyncio.Event | None = None
 
@@ -191,7 +253,11 @@ class _UnaryCall:
         except (DecodeError, RpcError, SynodError) as error:
             self.set_exception(error)
             return
-        self._spawn(self._admission.run_unary(method, self._request, self._call))
+        self._route()
+
+    def _route(self, interruption: InterruptedAt | None = None) -> None:
+        self._routed = True
+        self._spawn(self._admission.run_unary(self._method, self._request, self._call, interruption))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
         self._task = self._link.loop.create_task(self._respond(answer))
@@ -249,8 +315,11 @@ class _UnaryCall:
     def set_exception(self, error: BaseException, /) -> None:
         """End the call with an error. A failed call must not stop the replica."""
         if isinstance(error, Interrupted) and not self._call.done:
-            self._spawn(self._admission.run_unary(self._method, self._request, self._call))
+            resumed = InterruptedAt(error.reason, error.position, self._grant) if type(error) is InterruptedAt else None
+            self._route(resumed)
             return
+        if not self._routed:
+            self._admission.record_failure(self._method, self._call, self._grant, error)
         if isinstance(error, SynodError):
             error = self._admission.to_rpc_error(error)
         if isinstance(error, RpcError):

@@ -40,7 +40,9 @@ def _was_not_begun(error):
 
 
 class GoClient:
-    def __init__(self, cluster, random, user=""):
+    def __init__(self, cluster, random, user="", *, renews_login=True):
+        """Without ``renews_login``, a call fails if its token is refused."""
+        self._renews_login = renews_login
         self.balancer = RoundRobin(cluster, random.randrange(60))
         self.lessor = Lessor(self, 1 + cluster.plan.drift)
         self._user, self._token = user, ""
@@ -69,7 +71,7 @@ class GoClient:
                     was_refused = True
                     continue
                 may_repeat = is_repeatable or error.details() == NO_CONNECTION
-                if error.details() == INVALID_TOKEN:
+                if error.details() == INVALID_TOKEN and self._renews_login:
                     self.forget_token()
                 elif not may_repeat or error.code() != Status.UNAVAILABLE or attempt >= ATTEMPTS_MAX:
                     raise
@@ -77,7 +79,8 @@ class GoClient:
         raise AssertionError
 
     async def stream(self, method, node=None, *, require_leader=False):
-        """Open a stream. Its requests are dictionaries of fields. Raises `RpcError` if the login fails."""
+        """Log in, and open a stream. Its requests are dictionaries of fields. Raises `RpcError` if the login fails."""
+        self.forget_token()
         path, request, response = _describe(method)
         metadata = await self._metadata(node, require_leader)
         channel = await self._pick(node)
