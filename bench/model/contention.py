@@ -54,7 +54,7 @@ def _draw(rates: Times, hops: Times) -> _Sample:
 
 def _latest(times: Times, limits: Times) -> Times:
     """Return for each limit the latest of the sorted ``times`` that is not after it, or minus infinity."""
-    return np.concatenate(([-np.inf], times))[np.searchsorted(times, limits, side="right")]
+    return np.asarray(np.concatenate(([-np.inf], times))[np.searchsorted(times, limits, side="right")])
 
 
 # -------------------------------------------------------------------------------------------------------------- Mencius
