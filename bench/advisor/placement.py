@@ -129,7 +129,7 @@ class _Search:
         self._rows, sizes = rows[survive], sizes[survive]
         # Quorums depend only on how many replicas each site has, so one row of each such shape is checked.
         _, samples, self._shape_of = np.unique(sizes @ (count + 1) ** np.arange(count), True, True)
-        self.shapes = [self._placement(row) for row in samples]
+        self.shapes = [self._placement(int(row)) for row in samples]
         self._costs = PlacementCosts(scenario, sites, self._rows)
         self._may_lead = np.array([scenario.may_lead(site) for site in sites])[self._rows]
         self._has_barred = np.array([site in scenario.no_leader_in for site in sites])[self._rows].any(axis=1)
@@ -181,7 +181,7 @@ class _Search:
         costs_ms = self._costs.of(template)[rows, leaders].round(7)
         order = np.lexsort((self._costs.degraded_ms[rows].round(7), -self._kept[rows], costs_ms))
         for index in order if len(self._sites) <= EXHAUSTIVE_SITES_MAX else order[:PREDICTIONS_MAX]:
-            placement = self._placement(rows[index])
+            placement = self._placement(int(rows[index]))
             leader = placement[leaders[index]] if template.leader else ""
             yield costs_ms[index], replace(template, placement=placement, leader=leader)
 

@@ -45,7 +45,8 @@ def measure_accuracy(dirty: Table, clean: Table, draws: int) -> Accuracy:
         labels = labels_of(dirty, right, labelled)
         found = detector.detect(labels)
         flagged, errors = found.wrong[scored], wrong[scored]
-        suggestions = [(found.suggestion(scored[at], k), right[k][scored[at]]) for at, k in np.argwhere(flagged)]
+        cells = [(int(scored[at]), int(k)) for at, k in np.argwhere(flagged)]
+        suggestions = [(found.suggestion(row, k), right[k][row]) for row, k in cells]
         unaugmented = detector.score(labels, Settings(augmented_evidence=0)).wrong[scored]
         results.append(
             (
@@ -55,10 +56,10 @@ def measure_accuracy(dirty: Table, clean: Table, draws: int) -> Accuracy:
                 _share([suggestion is not None for suggestion, _ in suggestions]),
                 _share([suggestion == value for suggestion, value in suggestions if suggestion is not None]),
                 accuracy(unaugmented, errors)[0],
-                on_clean.detect(labels_of(clean, own_cells, labelled)).wrong.sum(),
+                float(on_clean.detect(labels_of(clean, own_cells, labelled)).wrong.sum()),
             )
         )
-    return Accuracy._make([*np.mean(results, axis=0).tolist(), int(on_clean.detect().wrong.sum())])
+    return Accuracy._make([*np.array(results).mean(axis=0).tolist(), int(on_clean.detect().wrong.sum())])
 
 
 def _are_repeated(cells: Sequence[str]) -> list[bool]:

@@ -41,7 +41,7 @@ def chart(saved: Saved) -> str:
         "![The latency of metadata calls under five protocols](docs/images/variants.png)\n\n"
         "`make bench` times the metadata calls of users in three emulated regions, with round trips of "
         f"{min(round_trips):g} to {max(round_trips):g} ms.\nThe error bars span {repetitions} repetitions. "
-        "`bodega` reads locally, and relies on clocks to do so."
+        "The protocol `bodega` reads locally, and relies on clocks to do so."
     )
 
 

@@ -73,7 +73,7 @@ def find_drift(runs: Sequence[RunResult]) -> Literal["", "falling", "rising"]:
 
     A run with faults is expected to change, so it has no drift.
     """
-    by_run = [values for run in runs if not run.faults and (values := latency_blocks(run))]
+    by_run = [blocks for run in runs if not run.faults and (blocks := latency_blocks(run))]
     if not by_run:
         return ""
     values = np.mean(by_run, axis=0)

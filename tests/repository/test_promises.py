@@ -14,6 +14,9 @@ from pathlib import Path
 
 import pytest
 
+import replica
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.storage.data_directory import FORMAT
 from tests.support.releases import with_current_paths
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -295,3 +298,15 @@ def test_a_module_under_a_moved_package_is_not_loaded_twice():
 def test_a_module_that_never_existed_is_not_found(module):
     with pytest.raises(ModuleNotFoundError, match=module):
         importlib.import_module(module)
+
+
+def test_the_manual_has_the_current_release_level_and_format():
+    upgrade, storage = (
+        (ROOT / "docs" / page).read_text("utf-8") for page in ("how-to/upgrade.md", "internals/storage.md")
+    )
+    last = re.findall(r"^## \[([\d.]+)\]", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)[0]
+    assert f"The example starts from {last}." in upgrade
+    assert set(re.findall(r"version ([\d.]+),", upgrade)) == {last, replica.__version__.removesuffix(".dev0")}
+    assert f"| {SUPPORTED_LEVEL} | " in upgrade
+    assert f"level {SUPPORTED_LEVEL} format {FORMAT}." in upgrade
+    assert f"The current format is {FORMAT}." in storage

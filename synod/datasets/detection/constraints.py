@@ -298,9 +298,9 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
 
     def cell_values(column: int) -> Objects:
         if column == cells.column:
-            return values[cells.codes]
+            return np.asarray(values[cells.codes])
         source = table.columns[column]
-        return np.array(source.values, dtype=object)[source.codes[cells.rows]]
+        return np.asarray(np.array(source.values, dtype=object)[source.codes[cells.rows]])
 
     if not constraint.pairs:
         violated = np.ones(count, bool)

@@ -93,20 +93,20 @@ def measure(
         found.append((weight * reliability, share, np.maximum(other_share - share, 0), other, other_share))
     if not found:
         return np.zeros((len(cells.rows), len(NAMES))), predictors
-    weight, share, excess, other, other_share = (np.array(each) for each in zip(*found, strict=True))
-    against = weight * excess
+    weights, share, excess, other, other_share = (np.array(each) for each in zip(*found, strict=True))
+    against = weights * excess
     best = against.argmax(axis=0)
     ranked = -np.sort(-against, axis=0)
-    total = weight.sum(axis=0) + 0.3
-    surprise = (weight * np.log((other_share + 0.05) / (share + 0.05))).max(axis=0)
+    total = weights.sum(axis=0) + 0.3
+    surprise = (weights * np.log((other_share + 0.05) / (share + 0.05))).max(axis=0)
     columns = np.arange(len(best))
     measures = np.column_stack(
         [
             ranked[0],
             ranked[min(1, len(ranked) - 1)],
             against.sum(axis=0) / total,
-            (weight * share).max(axis=0),
-            (weight * share).sum(axis=0) / total,
+            (weights * share).max(axis=0),
+            (weights * share).sum(axis=0) / total,
             surprise / 3,
             ranked[0] * _similarity([*target.values, *cells.extra], cells.codes, other[best, columns], ranked[0] > 0.1),
         ]

@@ -155,7 +155,7 @@ def _agreement(groups: Ints, values: Ints, keyed: float) -> _Agreement | None:
     if agree - chance <= STRENGTH_MIN * (1 - chance) + 1e-9:
         return None
     top = np.maximum.reduceat(counts, np.flatnonzero(np.diff(group, prepend=-1)))
-    scattered = ((counts == 1).sum() - (top == 1).sum()) / max(len(values) - top.sum(), 1)
+    scattered = ((counts == 1).sum() - (top == 1).sum()) / max(len(values) - int(top.sum()), 1)
     coverage = keyed * (large.mean() - (sizes >= GROUP_MIN).sum() / len(large))
     return _Agreement(
         (agree - chance) / (1 - chance), chance, float(coverage), float(top.sum() / len(values)), scattered

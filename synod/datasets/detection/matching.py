@@ -73,7 +73,7 @@ def _match(findings: Findings, version: Table, key: tuple[str, ...], spell: Call
         rows = _look_up(own, published, interchangeable=len(shared) == len(version.names))
     for row, column in np.argwhere(findings.wrong).tolist() if keyed else ():
         name = checked.names[column]
-        if spell(checked.value(row, column)) != spell(version.value(rows[row], version.names.index(name))):
+        if spell(checked.value(row, column)) != spell(version.value(int(rows[row]), version.names.index(name))):
             raise TableError(f"row {row + 1} has another value in the column {name!r} there")
     return rows
 

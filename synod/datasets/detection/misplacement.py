@@ -85,7 +85,7 @@ class _Cooccurrence:
         self._concentration, self.information = CONCENTRATIONS[information.argmax()], float(information.max())
 
     def score(self, cells: Cells) -> Floats:
-        return self._log_ratio(cells, self._concentration)
+        return self._log_ratio(cells, np.asarray(self._concentration))
 
     def _log_ratio(self, cells: Cells, concentration: Floats) -> Floats:
         categories = self._target.categories(cells.extra, binned=self._binned)
@@ -96,7 +96,7 @@ class _Cooccurrence:
         pairs = groups * self._width + values
         position = np.searchsorted(self._pairs, pairs)
         together = known * (self._pairs[position] == pairs) * (self._counts[position] - own)
-        marginal = np.maximum(self._totals[values] - own, 1) / max(self._totals.sum(), 1)
+        marginal = np.maximum(self._totals[values] - own, 1) / max(int(self._totals.sum()), 1)
         others = known * (self._sizes[groups] - (actual >= 0))
         return np.asarray(np.log((others + concentration) / (together / marginal + concentration)))
 
@@ -118,12 +118,12 @@ class _Trend:
         self.information = -float(self.score(sample).mean())
 
     def score(self, cells: Cells) -> Floats:
-        return self._log_ratios[self._bins(cells)]
+        return np.asarray(self._log_ratios[self._bins(cells)])
 
     def _bins(self, cells: Cells) -> Ints:
         ranks, (low, high) = self._target.ranks(cells.extra)[cells.codes], self._bounds[cells.rows].T
         distance = np.abs(ranks - np.clip(ranks, low, high))
-        return np.where((ranks < 0) | (low < 0), 0, 1 + np.log2(1 + distance).astype(np.int64))
+        return np.asarray(np.where((ranks < 0) | (low < 0), 0, 1 + np.log2(1 + distance).astype(np.int64)))
 
 
 class Misplacement:

@@ -63,7 +63,8 @@ def _positions(column: Column) -> Floats | None:
     if column.is_numeric:
         return None if are_codes(column.values, column.numbers) else np.where(column.is_null, np.nan, column.numbers)
     if column.typed is not None and column.typed.family == "number":  # declared, such as $1,200
-        return np.where(column.is_null, np.nan, np.nan_to_num(column.typed.keys(), posinf=np.nan, neginf=np.nan))
+        finite = np.nan_to_num(column.typed.keys(), posinf=np.nan, neginf=np.nan)
+        return np.asarray(np.where(column.is_null, np.nan, finite))
     times = (parse_time(column.notation.normalize(value)) if value[:1].isdigit() else None for value in column.values)
     seconds = np.array([np.nan if each is None else each.replace(tzinfo=UTC).timestamp() for each in times])
     time_count = column.counts[~np.isnan(seconds)].sum()

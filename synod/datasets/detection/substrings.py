@@ -69,4 +69,4 @@ def _holds(values: Sequence[str], codes: Ints, others: Sequence[str], other_code
     """Return whether each value is a substring of the other value (``within``), or contains it."""
     distinct, inverse = np.unique(codes * len(others) + other_codes, return_inverse=True)
     pairs = ((values[each // len(others)], others[each % len(others)]) for each in distinct.tolist())
-    return np.array([(a in b) if within else (b in a) for a, b in pairs], dtype=bool)[inverse]
+    return np.asarray(np.array([(a in b) if within else (b in a) for a, b in pairs], dtype=bool)[inverse])

@@ -238,7 +238,8 @@ def _trigrams(values: Sequence[str]) -> tuple[Ints, Ints, Ints]:
     owner = np.repeat(np.arange(len(inner)), lengths)
     starts = np.cumsum(lengths) - lengths
     centre = np.arange(lengths.sum()) + 2 * owner + 1
-    return (points[centre - 1] << 42) | (points[centre] << 21) | points[centre + 1], owner, starts
+    trigrams = (points[centre - 1] << 42) | (points[centre] << 21) | points[centre + 1]
+    return np.asarray(trigrams, np.int64), owner, starts
 
 
 def _digits_vary(column: Column) -> bool:

@@ -110,7 +110,7 @@ class GroupVote:
         order = np.lexsort((scores, self._group))
         winner = np.full(len(self._votes), -1)
         winner[self._group[order]] = order
-        return winner[self.groups]
+        return np.asarray(winner[self.groups])
 
     def _blame(self, labels: Labels, label_indices: Ints, leading: Ints, predictions: Predictions) -> Floats:
         """Return for each row the probability that an exception is an error in this cell."""

@@ -170,7 +170,7 @@ def _replaced(records: list[Any], positions: list[int], donors: Sequence[Any]) -
     found = []
     for record, place in zip(records, positions, strict=True):
         symbol = record[place : place + 1]
-        for donor in (donors[i] for i in rng.integers(len(donors), size=TRIALS)):
+        for donor in (donors[i] for i in rng.integers(len(donors), size=TRIALS).tolist()):
             at = int(rng.integers(len(donor)))
             if repr(donor[at : at + 1]) != repr(symbol) and type(donor) is type(record):
                 symbol = donor[at : at + 1]

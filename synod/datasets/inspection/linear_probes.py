@@ -103,4 +103,4 @@ class LinearProbeTrainer:
 def _r2(rows: Array, labels: Array, squares: Array, errors: Array) -> Array:
     with np.errstate(divide="ignore", invalid="ignore"):
         variation = squares - labels**2 / rows
-        return np.where(variation > 1e-9 * squares, 1 - errors / variation, np.nan)
+        return np.asarray(np.where(variation > 1e-9 * squares, 1 - errors / variation, np.nan))

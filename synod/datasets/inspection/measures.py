@@ -213,7 +213,7 @@ class MeanDifference(_IdentityScale):
                 found / np.sqrt(of.square / of.rows - (of.unit / of.rows) ** 2),
                 np.nan,
             )
-        return found[..., 0, :]
+        return np.asarray(found[..., 0, :])
 
 
 @dataclass(frozen=True)
@@ -271,7 +271,7 @@ class MutualInformation:
 
     def back(self, straight: Array) -> Array:
         """See `Measure`."""
-        return np.maximum(straight, 0) ** 2
+        return np.asarray(np.maximum(straight, 0) ** 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,7 +371,7 @@ class Sums:
 def _covariance(*sums: Array) -> Array:
     """Return the covariance of the unit feature and the label."""
     totals = Totals(*sums)
-    return totals.both / totals.rows - totals.unit / totals.rows * (totals.label / totals.rows)
+    return np.asarray(totals.both / totals.rows - totals.unit / totals.rows * (totals.label / totals.rows))
 
 
 def _null_standard_error(totals: Totals) -> Array:

@@ -50,7 +50,9 @@ class Graph:
             known[inputs[0].name] = ids
         if unknown := [each.name for each in inputs if each.name not in known]:
             raise InspectionError(f"a tokenizer cannot supply the graph's inputs {unknown[:5]}: give encode=")
-        return {each.name: known[each.name].astype(np.int32 if "int32" in each.type else np.int64) for each in inputs}
+        return {
+            each.name: np.array(known[each.name], np.int32 if "int32" in each.type else np.int64) for each in inputs
+        }
 
     def activations(self, model_input: Any) -> dict[str, Array]:
         """Return the value of each layer, with the units last."""

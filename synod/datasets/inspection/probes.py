@@ -183,7 +183,7 @@ class _ConfusionCounts:
         errors = (self.held_out[1] + self.held_out[2]).sum(axis=0)
         most: Array = special.chdtri(2 * (self.error_records + 1), error) / 2
         share = most * (errors + total / self.records) / (self.error_records + 1) / total
-        return np.where(self.error_records < RECORDS_MIN, np.minimum(share, 1.0), 0.0)
+        return np.asarray(np.where(self.error_records < RECORDS_MIN, np.minimum(share, 1.0), 0.0))
 
 
 def _count(counts: Array, predictions: Array, actual: Array, borders: Array) -> None:

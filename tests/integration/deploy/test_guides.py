@@ -21,7 +21,7 @@ from tests.support.helm import CHART, needs_helm
 from tests.support.nodes import free_addresses, nodes
 from tests.support.oidc import CLIENT_ID, oidc_provider
 from tests.support.reader import BUSY_MACHINE_OPTIONS, TIMEOUT_S, reader  # noqa: F401 - a fixture
-from tests.support.releases import LAST_AT_LEVEL_5, released_sources, run_cli
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 
 # ruff: noqa: F811, ASYNC240 - the tests' argument is that fixture, and their files are small
 
@@ -199,8 +199,8 @@ async def test_a_cluster_is_backed_up_restored_and_recovered(reader):
 @pytest.mark.peers
 @pytest.mark.timeout(900)
 @pytest.mark.manual("how-to/upgrade.md")
-async def test_a_cluster_of_0_6_0_is_upgraded(reader, tmp_path):
-    old, directory = released_sources(tmp_path / "0.6.0", LAST_AT_LEVEL_5), tmp_path / "data/production"
+async def test_a_cluster_of_the_last_release_is_upgraded(reader, tmp_path):
+    old, directory = released_sources(tmp_path / "release", PREVIOUS), tmp_path / "data/production"
     options = [f"--option={option}" for option in BUSY_MACHINE_OPTIONS]
     run_cli(old, "cluster", "up", "--folder", directory, "--base-port=0", f"--timeout={TIMEOUT_S}", *options)
     cluster = Cluster.open(directory)

@@ -102,7 +102,9 @@ def train(
     alphabet = "".join(sorted(set(stream)))
     start, _ = np.linalg.qr(rng.normal(size=(units, units)))
     shapes = {"read": (len(alphabet), units), "write": (units, len(alphabet))}
-    weights = {name: rng.normal(scale=0.1, size=shape).astype(np.float32) for name, shape in shapes.items()}
+    weights: dict[str, np.ndarray] = {
+        name: rng.normal(scale=0.1, size=shape).astype(np.float32) for name, shape in shapes.items()
+    }
     weights["recurrent"] = (0.9 * start).astype(np.float32)
     weights |= {"bias": np.zeros(units, np.float32), "offset": np.zeros(len(alphabet), np.float32)}
     network = Network(alphabet, weights)
