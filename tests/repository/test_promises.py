@@ -16,7 +16,7 @@ import pytest
 
 import replica
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.storage.data_directory import FORMAT
+from replica.storage.data_directory import FORMAT_VERSION
 from tests.support.releases import with_current_paths
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -308,5 +308,5 @@ def test_the_manual_has_the_current_release_level_and_format():
     assert f"The example starts from {last}." in upgrade
     assert set(re.findall(r"version ([\d.]+),", upgrade)) == {last, replica.__version__.removesuffix(".dev0")}
     assert f"| {SUPPORTED_LEVEL} | " in upgrade
-    assert f"level {SUPPORTED_LEVEL} format {FORMAT}." in upgrade
-    assert f"The current format is {FORMAT}." in storage
+    assert f"level {SUPPORTED_LEVEL} format {FORMAT_VERSION}." in upgrade
+    assert f"The current format is {FORMAT_VERSION}." in storage
