@@ -205,6 +205,41 @@ async def test_an_upstream_that_stalls_too_hands_its_calls_back(ending):
     assert (await client("", "Range", key=b"held/8")).count == (ending == "wins")
 
 
+@pytest.mark.parametrize("ending", ["wins", "is cancelled"])
+@simulated
+async def test_a_replica_that_waits_to_join_takes_no_claim_that_it_could_not_release(ending):
+    cluster, healthy, _ = await start(replicas=5)
+    node = cluster.add_node()
+    await eventually(lambda: node.replica, "the newcomer listens")
+    waiter = asyncio.create_task(Client(node, metadata=())("", "Lock", name=b"held", lease=8))
+    await eventually(lambda: cluster.leader.state.history.latest(b"held/8"), "the waiter joins the queue")
+    created = (await healthy("", "Range", key=b"held/8")).kvs[0].create_revision
+    async with stalled(upstream_of(cluster, node)):
+        await asyncio.sleep(5)
+    assert (await healthy("", "Range", key=b"held/8")).kvs[0].create_revision == created
+    if ending == "is cancelled":
+        waiter.cancel()
+        await eventually(lambda: not cluster.leader.state.history.latest(b"held/8"), "the waiter leaves")
+    else:
+        await healthy("", "Unlock", key=b"held/7")
+        assert (await waiter).key == b"held/8"
+
+
+@simulated
+async def test_a_drained_replica_that_is_cut_off_has_its_upstream_release_a_claim():
+    cluster, _, node = await start()
+    waiter = asyncio.create_task(Client(node, metadata=())("", "Lock", name=b"held", lease=8))
+    await asyncio.sleep(0.2)
+    await node.admin("Drain")
+    assert node.drained
+    async with cut_link(cluster, node):
+        await eventually(lambda: is_forwarding(node), "the detection")
+        await asyncio.sleep(3)
+        assert not waiter.done()
+        waiter.cancel()
+        await eventually(lambda: not cluster.leader.state.history.latest(b"held/8"), "the waiter leaves")
+
+
 @simulated
 async def test_an_upstream_that_is_cut_off_from_the_origin_takes_its_waiter_out_of_the_queue():
     cluster, _, node = await start(replicas=5)

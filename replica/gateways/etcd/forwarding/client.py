@@ -124,7 +124,10 @@ class ForwardingClient:
         if not self._peers.reaches(peer):
             self._upstreams.lost(peer)
             raise Interrupted(f"replica {peer} is no longer reachable")
-        takes_position, state = state is not None, state or CallState()
+        # A replica that waits to join can neither write nor call `ABANDON`, so it must not take on the duty to undo.
+        needs_undo = method.continuation is not None and method.continuation.abandon is not None
+        takes_position = state is not None and (self._store.engine.started or not needs_undo)
+        state = state or CallState()
         header = CallHeader(
             self._upstreams.origin,
             f"{method.service}/{method.name}",

@@ -192,7 +192,9 @@ class Router:
             if not await self._client.abandon(peer, method, request, position):
                 method.abandon(request, state)
 
-        if peer and Condition.ISOLATED in availability and not availability.reason:
+        is_only_cut_off = Condition.ISOLATED in availability and not availability.fault
+        # A stop would cancel the task, whereas it waits for the gateway's own releases.
+        if peer and is_only_cut_off and Condition.STOPPING not in availability:
             self._store.engine.spawn(ask_upstream())
         else:
             method.abandon(request, state)
