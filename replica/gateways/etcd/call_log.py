@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from replica.client.errors import Overloaded, PermissionDenied, StorageFull, Unauthenticated
 from replica.gateways.errors import Interrupted
@@ -17,6 +17,9 @@ from replica.rpc import RpcError, Status
 from .errors import WriteRefused
 from .positions import InterruptedAt
 from .services import Caller, Method
+
+AUDITED_SIZE_MAX: Final = 1024
+"""A request of more bytes is audited by its size. An outcome may quote it, and is cut to as many characters."""
 
 
 class CallLog:
@@ -62,4 +65,5 @@ class CallLog:
         finally:
             if outcome:
                 by, names = name_caller(caller.auth, caller.peer, grant), {} if grant is None else grant.names
-                self._audit_log.record_call(by, method.name, request, outcome, **names)
+                shown = request if request.ByteSize() <= AUDITED_SIZE_MAX else {"omitted_bytes": request.ByteSize()}
+                self._audit_log.record_call(by, method.name, shown, outcome[:AUDITED_SIZE_MAX], **names)

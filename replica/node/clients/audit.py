@@ -54,8 +54,9 @@ class AuditLog:
         self, by: str, action: str, request: Message | Mapping[str, object], outcome: str, **names: str
     ) -> None:
         """Log an administrative call of either API."""
-        # Any client can have its calls refused, which must not crowd out the lines of those that took effect.
-        if self._within_limit("refused" if outcome.startswith("refused") else "administrative"):
+        # Any client can make its calls fail or end early, which must not crowd out the lines of those that took effect.
+        kind = outcome.partition(":")[0]
+        if self._within_limit("administrative" if kind in {"done", "started"} else kind):
             if isinstance(request, Message):
                 request = MessageToDict(request, preserving_proto_field_name=True)
             self._log().info("audit", action=action, by=by, **names, request=request, outcome=outcome)

@@ -104,6 +104,15 @@ async def test_each_administrative_call_has_one_audit_line(tmp_path):
                 assert actions == ([] if only_reads else [method.name])
 
 
+async def test_an_audit_line_does_not_grow_with_its_request(tmp_path):
+    async with served(tmp_path) as scene:
+        with pytest.raises(RpcError, match="nothing was changed"):
+            await scene.etcd("", "MemberAdd", peerURLs=["http://" + "h" * 1_000_000])
+        (line,) = take_lines(scene.log, "audit")
+        assert len(str(line)) < 4096
+        assert (line["action"], line["outcome"][:8]) == ("MemberAdd", "refused:")
+
+
 async def test_each_refusal_is_counted_and_names_its_client(tmp_path):
     limits = {"limits__client_operations_per_s_max": 1, "limits__watches_max": 1}
     async with served(tmp_path, **limits) as scene:
