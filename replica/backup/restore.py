@@ -29,7 +29,7 @@ from replica.node.errors import NodeFailure
 from replica.node.seeding import Seed, VerifiedBackup
 from replica.node.startup import format_seeded
 from replica.storage.data_directory import creating, is_formatted, restored_name, staging_path
-from replica.storage.disk.files import remove_tree, sync_directory
+from replica.storage.disk.files import make_directory, remove_tree, sync_directory
 from replica.storage.errors import StorageError
 from replica.storage.inspection import shared_lock
 from replica.storage.quorum_loss import default_revision_gap
@@ -123,6 +123,11 @@ def _write(config: NodeConfig, seed: Seed, command: str, *, replace: bool) -> Pa
     owner = (created[-1].parent if created else data).stat()
     staged = staging_path(data)
     if not (replace and is_formatted(data)):
+        if created:
+            # A repeat takes the owner from the directory. One that was moved aside has passed its owner to ``staged``.
+            owner = staged.stat() if is_unfinished(staged) else owner
+            make_directory(data)
+            _give_to(owner, created[-1])
         with creating(data, command):
             format_seeded(config, seed)
             _give_to(owner, created[-1] if created else data)

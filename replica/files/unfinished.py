@@ -3,7 +3,8 @@
 The marker is the first thing that the command writes and the last that it removes, so its removal is the commit point.
 Whatever would use a marked directory refuses it. So nothing has ever run on one, and a repeat may start over.
 
-The file holds one line, which tells the user what to repeat. A kill may leave it empty.
+The file holds one line: the ``synod`` command to repeat. A kill may leave it empty, and a power cut filled with zeros.
+A file of that name with any other content is the user's, and marks nothing.
 """
 
 from __future__ import annotations
@@ -26,18 +27,25 @@ _LINE_BYTES_MAX: Final = 8192
 
 def is_unfinished(directory: Path) -> bool:
     """Return True if a directory is marked."""
-    return os.path.isfile(directory / MARKER)
+    return _read_command(directory) is not None
+
+
+def _read_command(directory: Path) -> str | None:
+    """Return the command that has marked a directory; an empty string if it is unknown, None without a marker."""
+    if not os.path.isfile(directory / MARKER):
+        return None
+    try:
+        with (directory / MARKER).open("rb") as file:
+            command = file.readline(_LINE_BYTES_MAX).decode(errors="replace").strip("\0")
+    except OSError:
+        return ""
+    return command.strip() if not command or command.startswith("synod ") else None
 
 
 def describe_unfinished(directory: Path) -> str:
     """Return why a marked directory cannot be used, and what to do; an empty string if it is not marked."""
-    if not is_unfinished(directory):
+    if (command := _read_command(directory)) is None:
         return ""
-    try:
-        with (directory / MARKER).open("rb") as file:
-            command = file.readline(_LINE_BYTES_MAX).decode(errors="replace").strip()
-    except OSError:
-        command = ""
     return (
         f"{directory}: {f'`{command}`' if command else 'the command that writes it'} has not finished: if it was "
         "interrupted, run it again; to give it up, empty the directory"
@@ -48,7 +56,7 @@ def describe_unfinished(directory: Path) -> str:
 def marked_unfinished(directory: Path, command: str, *, moved_to: Path | None = None) -> Iterator[None]:
     """Mark an existing directory durably until the block has succeeded. The caller makes its own writes durable.
 
-    ``moved_to`` is where the block moves the directory.
+    ``command`` begins with ``synod``. ``moved_to`` is where the block moves the directory.
     Raises `OSError`, with ``EBUSY`` if a running process has marked it.
     """
     descriptor = os.open(directory / MARKER, os.O_WRONLY | os.O_CREAT, 0o644)

@@ -52,7 +52,7 @@ from typing import Final, Self
 
 import msgspec
 
-from replica.files.unfinished import MARKER, describe_unfinished, is_unfinished, marked_unfinished
+from replica.files.unfinished import describe_unfinished, is_unfinished, marked_unfinished
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock, DirectoryOwned
 
 from .disk.files import FILE_MODE, make_directory, remove_tree, sync_directory, write_file
@@ -223,7 +223,7 @@ def _require_empty(path: Path) -> None:
         raise AlreadyFormatted(
             f"{path}: is already formatted; start the replica on it as it is, or choose an empty directory"
         )
-    if path.is_dir() and not any((path / name).is_file() for name in ("FORMAT.new", MARKER)):
+    if path.is_dir() and not ((path / "FORMAT.new").is_file() or is_unfinished(path)):
         found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
         found = [name for name in found if name != "LOCK" and name.partition(".")[0] != OWNER_FILE]
         if found:

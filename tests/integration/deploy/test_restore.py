@@ -12,7 +12,7 @@ from replica.backup.online import merge_newest
 from replica.backup.retention import next_backup, prune
 from replica.client import connect
 from replica.client.port import PortOptions
-from replica.files.unfinished import marked_unfinished
+from replica.files.unfinished import MARKER, marked_unfinished
 from replica.gateways.etcd import bolt
 from replica.kv.export import tombstone
 from replica.kv.operations import KeyValue
@@ -143,6 +143,34 @@ def test_root_leaves_the_files_to_the_service_user():
     assert {path.stat().st_uid for path in Path("lib").rglob("*")} == {1234}
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("was_moved_aside", [False, True])
+def test_roots_repeat_leaves_the_files_to_the_service_user_too(monkeypatch, was_moved_aside):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    Path("lib").mkdir()
+    if was_moved_aside:  # as a replacing restore leaves it between its two renames
+        Path("lib/.1.restoring").mkdir()
+        Path("lib/.1.restoring", MARKER).touch()
+        os.chown("lib/.1.restoring", 1234, 1234)
+    else:
+        os.chown("lib", 1234, 1234)
+    with monkeypatch.context() as patch:
+        patch.setattr(Seed, "fill", interrupt)
+        synod("restore backup -c 1.toml --replace", 1)
+    synod("restore backup -c 1.toml --replace")
+    assert {path.stat().st_uid for path in Path("lib").rglob("*")} == {1234}
+
+
+def test_a_wipe_spares_a_directory_with_a_users_file_of_the_markers_name():
+    Path(MARKER).write_text("chapter 3\n")
+    synod("cluster down --wipe --folder .", 1)
+    synod("restore backup --folder . --base-port 0", 1)
+    synod("restore backup -c 1.toml --set data=.", 1)
+    assert (Path("1.toml").exists(), Path(MARKER).read_text()) == (True, "chapter 3\n")
+
+
 def test_the_timers_command_keeps_the_last_backups_and_a_reader_gets_only_keys(tmp_path):
     entries = (f'[[tokens]]\nname = "{r}"\nsha256 = "{hash_token(r)}"\nrole = "{r}"\n' for r in ("admin", "read"))
     Path("tokens.toml").write_text("".join(entries))
@@ -222,7 +250,7 @@ def test_a_repeated_restore_of_a_cluster_replaces_only_its_own_files():
     Path("new/notes.txt").write_text("the user's")
     for refused in ("cluster up --folder new", "cluster start 1 --folder new", "member list --folder new"):
         assert f"`synod {command}` has not finished" in synod(refused, 1).stderr
-    with marked_unfinished(Path("new"), "another"):
+    with marked_unfinished(Path("new"), "synod another"):
         assert "another command is writing it" in synod(command, 1).stderr
         assert Path("new/replica-2").exists()
     Path("new/UNFINISHED").touch()
