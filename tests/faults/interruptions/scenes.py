@@ -145,6 +145,21 @@ def other_trackers():
         database.executescript((mlflow_sources.WRITTEN / "mlmd.sql").read_text())
 
 
+def event_files():
+    """Two runs with a curve and images."""
+    from tensorboard.compat.proto.event_pb2 import Event
+    from tensorboard.summary.writer.record_writer import RecordWriter
+
+    for name in "ab":
+        Path("events", name).mkdir(parents=True)
+        with closing(RecordWriter(Path("events", name, "events.out.tfevents.1700000000.host").open("wb"))) as writer:
+            for step in range(3):
+                event = Event(wall_time=1700000000 + step, step=step)
+                event.summary.value.add(tag="loss", simple_value=1 / (step + 1))
+                event.summary.value.add(tag="sample").image.encoded_image_string = b"\x89PNG\r\n\x1a\n%d" % step
+                writer.write(event.SerializeToString())
+
+
 def spooled():
     os.environ["SYNOD_OFFLINE"] = "1"
     trained()

@@ -62,6 +62,7 @@ ROWS = [
     of_metadata("md import export.jsonl", scenes.lost_store),
     of_metadata("md import mlflow mlruns --copy-artifacts", scenes.other_trackers),
     of_metadata("md import mlmd mlmd.db", scenes.other_trackers),
+    Row("md import tensorboard events", scenes.event_files, views.metadata_without_attempts),
     Row("md download net@best --to new", scenes.trained, views.new_files),
     of_metadata("md sync", scenes.spooled),
     of_metadata("md upgrade", scenes.old_layout),

@@ -214,6 +214,16 @@ def metadata():
     return found | {"files": _files_in("root"), "spools": len(list(Path("home").glob("spool/*/*")))}
 
 
+def metadata_without_attempts():
+    """An import of event files resumes the run that it had begun, which then records one more attempt."""
+    found = metadata()
+    records = map(json.loads, found["md/"]["records"])
+    found["md/"]["records"] = sorted(
+        json.dumps(each | {"attempts": [], "history": []}, sort_keys=True) for each in records
+    )
+    return found
+
+
 def exported():
     return _records(Path("new.jsonl").read_text().splitlines()) if Path("new.jsonl").exists() else ABSENT
 
