@@ -88,7 +88,7 @@ def _withhold_synod_credentials(metadata: Metadata, url: str) -> None:
         del os.environ[name]
         click.echo(
             f"Warning: {name} holds a credential of this Synod store, so it is not sent. If the server needs one, set "
-            "the variable to that server's",
+            "the variable to that server's, and unset MLFLOW_TRACKING_URI",
             err=True,
         )
 

@@ -1,7 +1,7 @@
 """The artifact root: the one directory or bucket whose files the console reads and writes. All methods block.
 
 Every path is relative to the root and stays inside it: `check_path` rejects ``..`` in any encoding, and a local path is
-resolved first, so that a symbolic link cannot lead out.
+resolved first, so that a symbolic link cannot lead out, or from one key prefix's directory into another's.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from synod.datasets.content.publishing.file_store import create_file
 from synod.datasets.content.storage import remote
 from synod.datasets.content.storage.listing import RESERVED_PREFIX
 from synod.datasets.content.storage.sources import Source, absolute_uri, is_web, local_path
+from synod.metadata.storage.file_access import leads_to_other_store
 
 if TYPE_CHECKING:
     from synod.console.artifacts.s3 import S3Transfers, StreamedUpload
@@ -225,7 +226,12 @@ class _LocalFiles:
         real = os.path.realpath(os.path.join(self._root, path))
         if os.path.commonpath((self._root, real)) != self._root:
             raise UnsafeName(f"{path!r} is a symbolic link that leaves the artifact root")
+        self._require_same_store(path, real)
         return real
+
+    def _require_same_store(self, path: str, real: str) -> None:
+        if leads_to_other_store(path, real.removeprefix(self._root).replace(os.sep, "/").lstrip("/")):
+            raise UnsafeName(f"a symbolic link leads from {path!r} to the files of another store")
 
     def stat(self, path: str) -> Entry | None:
         real, name = self._resolve(path), path.rpartition("/")[2]
@@ -265,6 +271,7 @@ class _LocalFiles:
     def delete(self, path: str) -> None:
         parent, _, name = path.rpartition("/")
         target = os.path.join(self._resolve(parent), name)  # a link is removed, not followed
+        self._require_same_store(path, target)
         with suppress(FileNotFoundError, NotADirectoryError):
             if os.path.isdir(target) and not os.path.islink(target):
                 shutil.rmtree(target)

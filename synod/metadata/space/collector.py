@@ -180,10 +180,14 @@ class FileCollector:
         directory, contents = located
         if self._adoptions is not None and any((entry.store or identity.original) != identity.id for entry in garbage):
             self._adopted |= await self._adoptions.read()
+        roots, adopted = self._policy.roots, frozenset(self._adopted)
+        may_delete = await asyncio.to_thread(self._access.may_delete, directory.source, roots, adopted)
         due: list[FilePath] = []
         sizes: dict[str, int] = {}
         for entry, files in zip(garbage, contents, strict=True):
-            if reason := self._obstacle(entry, directory.location, empty=not files, condemned=condemnation is not None):
+            if reason := self._obstacle(
+                entry, directory.location, may_delete=may_delete, empty=not files, condemned=condemnation is not None
+            ):
                 self._leave(reason, files.values())
             else:
                 due.append(entry.path)
@@ -236,12 +240,14 @@ class FileCollector:
         """Return True for a released path in this store's directory that the store did not write."""
         return not (entry.registration or entry.unregistered) and "" != entry.path.store == self._registry.identity.id
 
-    def _obstacle(self, entry: Garbage, location: str, *, empty: bool, condemned: bool) -> Reason | None:
+    def _obstacle(
+        self, entry: Garbage, location: str, *, may_delete: bool, empty: bool, condemned: bool
+    ) -> Reason | None:
         """Return why garbage has to stay for now, if it does."""
         policy, identity, survey = self._policy, self._registry.identity, self._survey
         store = entry.store or identity.original
         # A writer can forge the registration that names a store. Files without one are removed only on request.
-        is_allowed = not entry.store or self._access.may_delete(location, self._adopted)
+        is_allowed = not entry.store or may_delete
         if not (is_allowed and (store == identity.id or store in self._adopted)):
             self._report.other_stores = sorted({*self._report.other_stores, store})
             return "foreign"

@@ -99,12 +99,17 @@ class StoreAccess:
         """
         return not (self.is_foreign(file) or is_indirect(file.uri))
 
-    def may_delete(self, location: str, adopted: Collection[str] = ()) -> bool:
+    def may_delete(self, directory: Source, roots: Iterable[str], adopted: Collection[str] = ()) -> bool:
         """Return True unless the path of a directory shows that this store has not written it, whatever a record says.
 
         ``adopted`` are the ids of the stores whose own directories count as this store's.
         """
-        location = posixpath.normpath(location)
+        if is_indirect(directory.uri) and not any(_lies_in(root, directory) for root in roots):
+            return False  # its path does not tell what fsspec opens
+        locations = {posixpath.normpath(to_location(directory.uri)), resolve(directory)}
+        return all(self._may_have_written(location, adopted) for location in locations)
+
+    def _may_have_written(self, location: str, adopted: Collection[str]) -> bool:
         directory = _STORE_DIRECTORY.search(location)
         if directory is None:
             return not self.is_team
@@ -211,12 +216,20 @@ def require_inside(root: str, file: Source) -> Source:
     from synod.datasets.content.errors import UnsafeName
     from synod.datasets.content.storage.drivers import is_chained
 
-    if file.path is None:
+    if (path := _local_path(file)) is None:
         if is_chained(root) and "::" in file.uri.removeprefix(root):
             raise UnsafeName(f"{file.uri} contains '::', which fsspec takes for a second location")
-    elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(native_path(to_location(root))), "")):
-        raise UnsafeName(f"a symbolic link leads from {file.path} out of {to_location(root)}")
+        return file
+    top = native_path(to_location(root)) if file.path else _resolve_root(root)
+    if not os.path.realpath(path).startswith(os.path.join(os.path.realpath(top), "")):
+        raise UnsafeName(f"a symbolic link leads from {path} out of {to_location(root)}")
     return file
+
+
+def leads_to_other_store(path: str, real: str) -> bool:
+    """Return True if a path in one key prefix's directory is really in another's. Both are relative to their root."""
+    named, found = (_STORE_DIRECTORY.match(f"/{each}") for each in (path, real))
+    return named is not None and found is not None and named["tag"].lower() != found["tag"].lower()
 
 
 def is_in_roots(location: str, roots: tuple[str, ...]) -> bool:
@@ -237,9 +250,16 @@ def is_indirect(uri: str) -> bool:
 
 def resolve(file: Source) -> str:
     """Return where a file really is: a path, or a URL with one slash after its scheme."""
-    if file.path is None:
+    if (path := _local_path(file)) is None:
         return posixpath.normpath(to_location(file.uri))
-    return os.path.realpath(file.path).replace(os.sep, "/")
+    return os.path.realpath(path).replace(os.sep, "/")
+
+
+def _local_path(file: Source) -> str | None:
+    """Return the path of a file on this machine, also of one that is opened through fsspec's local driver."""
+    if file.path is None and file.console is None and file.uri.startswith(("local://", "file://")):
+        return file.filesystem()[1]
+    return file.path
 
 
 def _resolve_root(root: str) -> str:

@@ -34,6 +34,7 @@ class StoredDirectory:
         self._root, self._directory = Source(root, storage_options), directory
         self.location = root + directory
         self._path = native_path(self.location)
+        self.source = Source(self.location, storage_options, literal=True)
         # A store's own directory is never removed, so its absence shows that the root is another machine's.
         self._fixed_depth = 2 if directory.startswith(f"{STORES}/") else 0
 

@@ -29,7 +29,9 @@ def find_synod_secrets(environment: Mapping[str, str], url: str, token: str, con
     known = {token, environment_token(), environment.get("SYNOD_PASSWORD", "")}
     known.update(login[1] for each in list(known) if (login := parse_password_token(each)))
     # An administrator may export with another token than the account page's, which then shows only by its form.
-    is_for_console = _origin(environment.get("MLFLOW_TRACKING_URI", "")) in origins
+    # That page's address need not be a recorded one, so every server other than the target counts as a console.
+    origin = _origin(environment.get("MLFLOW_TRACKING_URI", ""))
+    is_for_console = origin.startswith(("http://", "https://")) and origin != _origin(url)
     return [
         name
         for name in SECRETS

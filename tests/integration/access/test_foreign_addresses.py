@@ -10,10 +10,14 @@ import pytest
 
 from replica.client import connect
 from synod.cli.md import mlflow_export
+from synod.console.artifacts.root import ArtifactRoot
 from synod.datasets.content import ContentError
 from synod.metadata import Metadata
 from synod.metadata.errors import Protected
-from synod.metadata.storage.file_paths import prefix_tag
+from synod.metadata.objects.file_registry import Registration, Release
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.file_paths import confined_directory, parse_path, prefix_tag
+from synod.metadata.storage.keys import Keys
 from synod.metadata.to_mlflow.source import SourceStore
 from tests.integration.access.protected_team import protected_team
 from tests.support.file_site import read_tree
@@ -69,7 +73,7 @@ def test_an_export_refuses_foreign_and_local_files_until_they_are_included(
         *(neighbour.uri, f"{neighbour.uri}weights", f"file://{own}/../../../../{protected.path_of(neighbour)}/"),
         *(f"file://{private}/", f"{private}/note", f"file://{private}/#/{disguise}", f"file://{private}/?/{disguise}"),
         *(f"file://{own.parent}/link/", f"file://{root}/", f"file://{root}/stores/*/*/*/*/weights", f"{root}/loose/"),
-        f"simplecache::file://{private}/note",
+        *(f"simplecache::file://{private}/note", f"local://{own.parent}/link/note"),
     ):
         contents, (refusal,) = exported(protected.admin.md, point_at(protected.writer.md, uri))
         assert (contents, "--include" in refusal or "symbolic link" in refusal) == ([b"own"], True), uri
@@ -127,6 +131,37 @@ def test_an_administrator_registers_no_foreign_file(neighbour, protected, name):
     assert protected.reader.by_number(created["model_version"]["version"]) == {"own.txt": b"own"}
 
 
+@pytest.mark.parametrize("sees_root", [False, True])
+@pytest.mark.parametrize("scheme", ["", "local://", "simplecache::local://"])
+def test_gc_follows_no_forged_registration_to_another_teams_files(protected, monkeypatch, scheme, sees_root):
+    if sees_root:
+        monkeypatch.setenv("SYNOD_ARTIFACTS", str(protected.site.root))
+    root, inner = protected.site.root, f"1/{os.urandom(16).hex()}/artifacts/weights"
+    store = protected.path_of(protected.other).split("/")[1]
+    own, foreign = root / "stores" / store, root / confined_directory("teams/other/md/")
+    (foreign / inner).parent.mkdir(parents=True)
+    (foreign / inner).write_bytes(SECRET)
+    os.symlink(foreign, own / "link")
+    uri = f"{scheme}{own}/link/{inner}"
+    keys, path = Keys(protected.prefix), parse_path(uri)
+    protected.writer.store.put(keys.registration(path), encode(Registration(uri, store, 0, indexed=True)))
+    protected.writer.store.put(keys.release(path), encode(Release(uri, 0)))
+    report = protected.admin.md.gc(grace_s=0)
+    assert (foreign / inner).exists()
+    assert list(report.files_left) in (["foreign"], ["unreachable"])  # the latter if a console has refused the link
+
+
+def test_a_console_follows_no_link_into_another_teams_directory(neighbour, protected):
+    root, foreign = ArtifactRoot(str(protected.site.root)), protected.path_of(neighbour).removeprefix("stores/")
+    link = f"stores/{protected.path_of(protected.other).split('/')[1]}/link"
+    os.symlink(protected.site.root / "stores", protected.site.root / link)
+    for call, path in ((root.open, f"{foreign}/weights"), (root.delete, foreign.split("/")[0])):
+        with pytest.raises(ContentError, match="another store"):
+            call(f"{link}/{path}")
+    root.delete(link)
+    assert (protected.site.root / "stores" / foreign / "weights").read_bytes() == SECRET
+
+
 def test_only_a_maintainer_records_an_adoption_and_never_of_another_team(neighbour, protected):
     own, foreign = prefix_tag(protected.prefix) + "0" * 16, protected.path_of(neighbour).split("/")[1]
     assert protected.writer.md.gc(adopt=own).adopted_once == {own: "only a maintainer may record it"}
@@ -144,10 +179,11 @@ def test_only_a_maintainer_records_an_adoption_and_never_of_another_team(neighbo
     ("secret", "target", "is_sent"),
     [("own", "other", False), ("colleague's", "other", False), ("server's", "other", True), ("own", "console", True)],
 )
-def test_an_export_sends_no_synod_token_to_another_server(protected, monkeypatch, secret, target, is_sent):
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"], ids=["recorded", "unrecorded"])
+def test_an_export_sends_no_synod_token_to_another_server(protected, monkeypatch, secret, target, is_sent, *, host):
     pytest.importorskip("mlflow")
     token = {"own": protected.writer.token, "colleague's": protected.reader.token, "server's": "theirs"}[secret]
-    monkeypatch.setenv("MLFLOW_TRACKING_URI", protected.url)
+    monkeypatch.setenv("MLFLOW_TRACKING_URI", protected.url.replace("127.0.0.1", host))
     monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", token)
     for name, value in mlflow_export.CLIENT_DEFAULTS.items():
         monkeypatch.setenv(name, value)
