@@ -559,7 +559,8 @@ def test_every_error_says_whether_it_may_have_taken_effect_and_what_to_do():
     def kinds(kind: type[SynodError]) -> Iterator[type[SynodError]]:
         yield kind
         for below in kind.__subclasses__():
-            yield from kinds(below)
+            if not below.__module__.startswith("replica.gateways"):  # those stay inside a replica
+                yield from kinds(below)
 
     for kind in kinds(SynodError):
         error = kind("something happened")
