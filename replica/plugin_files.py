@@ -136,7 +136,8 @@ class _Finder:
             spec = ModuleSpec(name, None, is_package=True)
             spec.submodule_search_locations = [str(root)]
             return spec
-        return spec_from_file_location(name, file, loader=_Loader(name, str(file), root))
+        loader: Any = _Loader(name, str(file), root)  # the stubs still ask for `load_module`, which Python 3.15 lacks
+        return spec_from_file_location(name, file, loader=loader)
 
 
 class _Loader(SourceFileLoader):
