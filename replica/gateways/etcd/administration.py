@@ -40,9 +40,15 @@ def member_change_error(request: Any, endpoints: Sequence[str]) -> RpcError:
     )
 
 
+def without_credentials(url: str) -> str:
+    """Return a peer URL without its user and password, in which a slash or an at sign need not be escaped."""
+    scheme, separator, rest = url.partition("://")
+    return scheme + separator + rest.rpartition("@")[2] if separator else url.rpartition("@")[2]
+
+
 def _address(urls: Sequence[str]) -> str:
     try:
-        return (urlsplit(urls[0]).netloc if urls else "") or "HOST:PORT"
+        return (urlsplit(without_credentials(urls[0])).netloc if urls else "") or "HOST:PORT"
     except ValueError:
         return "HOST:PORT"
 

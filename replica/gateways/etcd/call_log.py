@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -14,6 +15,7 @@ from replica.node.clients.callers import name_caller
 from replica.node.engine import Engine
 from replica.rpc import RpcError, Status
 
+from .administration import without_credentials
 from .errors import WriteRefused
 from .positions import InterruptedAt
 from .services import Caller, Method
@@ -65,5 +67,14 @@ class CallLog:
         finally:
             if outcome:
                 by, names = name_caller(caller.auth, caller.peer, grant), {} if grant is None else grant.names
-                shown = request if request.ByteSize() <= AUDITED_SIZE_MAX else {"omitted_bytes": request.ByteSize()}
-                self._audit_log.record_call(by, method.name, shown, outcome[:AUDITED_SIZE_MAX], **names)
+                self._audit_log.record_call(by, method.name, _audited(request), outcome[:AUDITED_SIZE_MAX], **names)
+
+
+def _audited(request: Any) -> Any:
+    """Return what an audit line shows of a request."""
+    if request.ByteSize() > AUDITED_SIZE_MAX:
+        return {"omitted_bytes": request.ByteSize()}
+    if urls := getattr(request, "peerURLs", None):
+        request = copy.deepcopy(request)
+        request.peerURLs[:] = map(without_credentials, urls)
+    return request

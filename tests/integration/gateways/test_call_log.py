@@ -162,3 +162,14 @@ async def test_a_store_that_refuses_writes_says_so_and_stays_ready(tmp_path, cau
         assert engine.metrics.operations_refused == 1
         status = await asyncio.to_thread(CliRunner().invoke, main, ["status", "--endpoints", scene.address])
         assert (status.exit_code, "\nCRITICAL: the store refuses writes" in status.output) == (0, True)
+
+
+@pytest.mark.parametrize("name", ["MemberAdd", "MemberUpdate"])
+@pytest.mark.parametrize("url", ["https://me:s3cr3t@db4:2380", "https://me:s3/cr@3t@db4:2380", "me:s3cr3t@db4:2380"])
+async def test_an_audit_line_omits_the_password_of_a_peer_url(tmp_path, name, url):
+    async with served(tmp_path) as scene:
+        with pytest.raises(RpcError, match="nothing was changed"):
+            await scene.etcd("", name, peerURLs=[url], **({"ID": 1} if name == "MemberUpdate" else {}))
+        (line,) = take_lines(scene.log, "audit")
+        assert line["request"]["peerURLs"][0].endswith("db4:2380")
+        assert "s3" not in str(line)
