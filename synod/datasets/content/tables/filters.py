@@ -146,6 +146,8 @@ def _warn_of_string_sets(term: Any) -> None:
 def referenced_columns(condition: Any, schema: Any) -> set[str]:
     """Return the columns that a condition uses. Raises `ContentError` for an unknown column or a type mismatch."""
     _validate(condition, schema)
+    if "FieldPath(" in str(condition):  # a position, as in `pc.field(2)`, is right only among all columns
+        return set(schema.names)
     found = set()
     for name in schema.names:
         rest = pa.schema([field for field in schema if field.name != name])

@@ -158,6 +158,8 @@ class Table:
         by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
         by_row = [each for each in conditions if not any(each is other for other in by_path)]
         needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
+        if set(needed).issuperset(self.schema.names):  # a condition may refer to them by position
+            needed = list(dict.fromkeys([*self.schema.names, *needed]))
         by_file = {PATH: pa.field(PATH, pa.string())} if PATH not in self.schema.names else {}
         schema = pa.schema([by_file.get(name) or self.schema.field(name) for name in needed])
         stored = [name for name in needed if name not in self._partitions and name not in by_file]

@@ -300,3 +300,15 @@ def test_a_table_with_a_tensor_column_can_be_filtered(directory):
     tensors = pa.ExtensionArray.from_storage(kind, pa.array([[1, 2], [3, 4]], kind.storage_type))
     data = directory({"t.parquet": {"a": [1, 2], "t": tensors}})
     assert data.to_arrow(filters=[("a", ">", 1)]).to_pylist() == [{"a": 2, "t": [3, 4]}]
+
+
+@pytest.mark.parametrize("columns", [None, ["a"], ["a", "c"], ["c", "b"], []])
+@pytest.mark.parametrize("position", range(3))
+def test_a_position_in_a_filter_counts_the_columns_of_the_table(directory, columns, position):
+    rows = {"c": [1, 5, 1], "a": [5, 1, 1], "b": [1, 1, 5]}
+    condition = pc.field(position) > 2
+    expected = pa.table(rows).filter(condition).select(list(rows) if columns is None else columns)
+    for files in ({"t.parquet": rows}, {"t.csv": "c,a,b\n1,5,1\n5,1,1\n1,1,5\n"}):
+        batches = list(directory(files).batches(columns, condition))
+        assert sum(map(len, batches)) == 1
+        assert [row for batch in batches for row in batch.to_pylist()] == expected.to_pylist()
