@@ -10,6 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from synod.datasets.content import ContentError, Data, File
+from synod.datasets.content.connectors.schemas import empty_table
 from synod.datasets.content.manifest import PATH
 from synod.datasets.content.tables.frames import periods_as_text
 from synod.datasets.content.tables.joins import SPLIT_COLUMNS
@@ -48,7 +49,7 @@ class SampleTable:
         """The Arrow schema."""
         if self.unit == "files":
             return self._files.schema
-        return periods_as_text(self.data.schema.empty_table()).schema
+        return periods_as_text(empty_table(self.data.schema)).schema
 
     @property
     def key(self) -> tuple[str, ...]:

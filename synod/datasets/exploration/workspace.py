@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from synod.datasets.content import ContentError
+from synod.datasets.content.connectors.schemas import empty_table
 from synod.datasets.content.tables.values import plain_values
 from synod.datasets.exploration.column_groups import COLUMNS_MAX, ColumnSpill, column_groups
 from synod.datasets.exploration.sample_table import SampleTable
@@ -55,7 +56,7 @@ class Workspace:
             self._connection.execute(f"{statement} {select}")
             self._connection.unregister("batch")
 
-        execute(f"CREATE TABLE IF NOT EXISTS {table} AS", pa.schema(map(samples.schema.field, distinct)).empty_table())
+        execute(f"CREATE TABLE IF NOT EXISTS {table} AS", empty_table(pa.schema(map(samples.schema.field, distinct))))
         for chunk in _coalesced(self.batches(samples, distinct)):
             execute(f"INSERT INTO {table}", chunk)
             count += len(chunk)

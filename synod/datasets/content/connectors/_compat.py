@@ -40,12 +40,12 @@ class _Adapter:
         return self._class(_table_files(files), form).schema
 
     def batches(self, files: Sequence[Opener], form: Form, columns: list[str], condition: Any) -> Iterator[Any]:
-        from synod.datasets.content.connectors.schemas import conform
+        from synod.datasets.content.connectors.schemas import conform, empty_table
         from synod.datasets.content.tables.filters import filter_batch, referenced_columns
 
         reader = self._class(_table_files(files), form)
         needed = set(columns).union(() if condition is None else referenced_columns(condition, reader.schema))
-        schema = reader.schema.empty_table().select(sorted(needed)).schema
+        schema = empty_table(reader.schema).select(sorted(needed, key=reader.schema.get_field_index)).schema
         for index in range(len(files)):
             for batch in reader.batches(index, schema.names, condition):
                 yield filter_batch(conform(batch, schema), condition).select(columns)

@@ -43,6 +43,11 @@ def make_batch(columns: dict[str, Any], rows: int) -> Any:
     return pa.record_batch(columns) if columns else pa.record_batch({"": pa.nulls(rows)}).select([])
 
 
+def empty_table(schema: Any) -> Any:
+    """Build a table without rows. `Schema.empty_table` raises for a tensor that was made from a NumPy array."""
+    return pa.table([pa.nulls(0, field.type) for field in schema], schema=schema)
+
+
 def conform(batch: Any, schema: Any) -> Any:
     """Cast a batch to a schema, filling missing columns with nulls. A lossy cast raises."""
     if batch.schema.equals(schema):

@@ -117,8 +117,10 @@ def _read_all(reader: FormatConnector) -> Any:
     with extra("data"):
         import pyarrow as pa
 
+        from synod.datasets.content.connectors.schemas import empty_table
+
     batches = list(reader.batches(0, reader.schema.names, None))
-    return pa.Table.from_batches(batches) if batches else reader.schema.empty_table()
+    return pa.Table.from_batches(batches) if batches else empty_table(reader.schema)
 
 
 def float_fields(schema: Any) -> set[str]:
