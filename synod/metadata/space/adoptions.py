@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from replica.client.errors import PermissionDenied, StorageFull
 from synod.metadata.backend import Backend
+from synod.metadata.errors import InvalidValue
 from synod.metadata.storage.file_access import StoreAccess
 
 
@@ -40,11 +41,17 @@ class Adoptions:
     async def change(self, adopt: Collection[str], withdraw: Collection[str], *, dry_run: bool) -> dict[str, str]:
         """Record and withdraw adoptions. Return those that could not be recorded, each with the reason.
 
-        A dry run changes only what `read` returns. Raises `Protected` if the client may not withdraw one.
+        A dry run changes only what `read` returns. Raises `Protected` if the client may not withdraw one, and
+        `InvalidValue` if an id to withdraw may be mistyped: the collection would remove the files that were to stay.
         """
         stores, pins, unrecorded = await self.read(), self._db.pins, {}
         if withdraw:
             await pins.require_maintainer("withdraw an adoption")
+        if (unknown := set(withdraw) - stores) and (others := sorted(stores - set(withdraw))):
+            raise InvalidValue(
+                f"{min(unknown)} is not adopted, but {' and '.join(others)} {'is' if len(others) == 1 else 'are'}: "
+                "correct the id, or leave it out if it is withdrawn already"
+            )
         for store in stores & set(withdraw):
             if not dry_run:
                 await self._db.store.delete(self._key(self._identity.id, store))

@@ -143,7 +143,7 @@ class GarbageCollector:
             raise InvalidValue(f"{min(both)} cannot be both adopted and withdrawn")
         adoptions = Adoptions(self._backend)
         report.adopted_once = await adoptions.change(adopt, withdraw, dry_run=report.dry_run)
-        report.adopted = sorted(await adoptions.read())
+        report.adopted, report.withdrawn = sorted(await adoptions.read()), sorted(set(withdraw))
         return (*report.adopted, *report.adopted_once)
 
     async def _collect(

@@ -72,6 +72,8 @@ class Deletion(msgspec.Struct, kw_only=True):
     """Of a garbage collection: the ids of the stores whose files this store has adopted."""
     adopted_once: dict[str, str] = {}
     """Those that were adopted only for this collection, each with the reason."""
+    withdrawn: list[str] = []
+    """The ids of the stores whose adoption it withdrew, or found withdrawn."""
 
 
 class ObjectUsage(msgspec.Struct, kw_only=True):
@@ -140,10 +142,7 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
     for reason, size in report.files_left.items():
         stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
         yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
-    for store in report.adopted:
-        yield f"the files of the store {store} are adopted; synod md gc --withdraw ID ends that"
-    for store, why in report.adopted_once.items():
-        yield f"the files of the store {store} are adopted only this time: {why}"
+    yield from _describe_adoptions(report)
     if not (report.deleted or report.purged or report.traces or report.files.count or report.files_left):
         yield "nothing to remove"
 
@@ -151,6 +150,15 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
 def advise_removal(run: int) -> str:
     """Return the end of a reason in `Deletion.kept` that says how to remove the run."""
     return f"`synod md delete {run} --cascade` removes it"
+
+
+def _describe_adoptions(report: Deletion) -> Iterator[str]:
+    for store in report.withdrawn:
+        yield f"the files of the store {store} {'would not be' if report.dry_run else 'are not'} adopted any more"
+    for store in report.adopted:
+        yield f"the files of the store {store} are adopted; synod md gc --withdraw ID ends that"
+    for store, why in report.adopted_once.items():
+        yield f"the files of the store {store} are adopted only this time: {why}"
 
 
 def _describe_kept(report: Deletion, shown_max: int) -> Iterator[str]:

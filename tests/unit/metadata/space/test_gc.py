@@ -13,6 +13,7 @@ from synod.metadata import AsyncMetadata, InvalidValue, WrongState
 from synod.metadata.check import check
 from synod.metadata.model import now_ms
 from synod.metadata.space import gc
+from synod.metadata.space.reports import describe_deletion
 from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
 from synod.metadata.storage.file_storage import StoredDirectory
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
@@ -131,7 +132,13 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
         await copy.delete(runs[2].id, remove_files=False)
         report = await copy.gc(grace_s=0)
         assert (report.files.count, report.adopted) == (2, [original_id])
-        assert (await copy.gc(withdraw=original_id)).adopted == []
+        mistyped = original_id[:-1] + ("1" if original_id.endswith("0") else "0")
+        with pytest.raises(InvalidValue, match=f"{mistyped} is not adopted, but {original_id} is"):
+            await copy.gc(withdraw=mistyped)
+        for _ in range(2):  # it may be repeated
+            report = await copy.gc(withdraw=original_id)
+            assert report.adopted == []
+            assert f"the files of the store {original_id} are not adopted any more" in describe_deletion(report)
         assert left(await copy.delete(runs[3].id)) == {"foreign": 2}
     assert contents(root) == [b"plot", b"weights"]
 
