@@ -21,13 +21,14 @@ _MONTH_NAMES: Final = (
     *("july", "august", "september", "october", "november", "december"),
 )
 _MONTHS: Final = {name[:end]: n for n, name in enumerate(_MONTH_NAMES, 1) for end in (3, None)} | {"sept": 9}
+_WEEKDAY: Final = r"(?:(?:(?:mon|tues|wednes|thurs|fri|satur|sun)day|mon|tue|wed|thu|fri|sat|sun),? )?"
 _YEAR: Final = r"(?P<year>\d{4}|\d\d)"
 _CLOCK: Final = (
     r"(?:(?:,? |T)(?P<hour>\d\d?):(?P<minute>\d\d)(?P<second>:\d\d(?:\.\d+)?)?(?:\s?(?P<half>[ap])m)?"
-    r"(?P<zone> UTC|Z| ?[-+]\d\d(?::?\d\d)?)?)?"
+    r"(?P<zone> UTC| GMT|Z| ?[-+]\d\d(?::?\d\d)?)?)?"
 )
 _FORMATS: Final = tuple(
-    re.compile(day + _CLOCK, re.IGNORECASE | re.ASCII)
+    re.compile(_WEEKDAY + day + _CLOCK, re.IGNORECASE | re.ASCII)
     for day in (
         r"(?P<year>\d{4})(?P<mark>[-/.])(?P<month>\d\d?)(?P=mark)(?P<day>\d\d?)",
         r"(?P<one>\d\d?)(?P<mark>[-/.])(?P<other>\d\d?)(?P=mark)(?P<year>\d{4})",
@@ -105,7 +106,7 @@ def _clock(parts: dict[str, str]) -> str:
     if parts["half"]:
         hour = hour % 12 + (12 if parts["half"].lower() == "p" else 0)
     zone = parts["zone"].strip().upper()
-    return f" {hour:02}:{parts['minute']}{parts['second'] or ':00'}{'+00:00' if zone in {'UTC', 'Z'} else zone}"
+    return f" {hour:02}:{parts['minute']}{parts['second'] or ':00'}{'+00:00' if zone in {'UTC', 'GMT', 'Z'} else zone}"
 
 
 def infer_day_first(dates: Iterable[TextDate | None]) -> bool | None:

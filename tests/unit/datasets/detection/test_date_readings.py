@@ -40,6 +40,8 @@ def gate(run, tmp_path):
         ("28/9/24,2/10/24;15/1/24,19/1/24", 0, "holds for 2 rows"),
         ("12/31/99,1/1/00", 0, "holds"),
         ('"Oct 2, 2024",28-Sep-2024', 7, "violated by 1 row (1)"),
+        ('"Mon, 07 Oct 2024","Wed, 02 Oct 2024"', 7, "violated by 1 row (1)"),
+        ('"Wed, 02 Oct 2024 08:00:00 GMT","Mon, 07 Oct 2024 08:00:00 GMT"', 0, "holds"),
         ("1/1/24,2/2/24;3/4/24,4/5/24", 0, "holds"),
         ("3/4/24,1/2/24", 7, "violated by 1 row (1)"),
         (UNDECIDED, 1, "cannot be decided: '1/2/24' may mean 2024-01-02 or 2024-02-01. Declare"),
