@@ -282,7 +282,7 @@ class History:
     def __init__(self, world):
         self._world, self._seen, self._homes = world, read(world), read_homes(world)
         self._models = {name: f"of-{name}" for name in RUNS}
-        self._unfinished, self._stranded = None, set()
+        self._unfinished = None
         self._is_implicit = True
 
     def take(self, action, name, via):
@@ -326,8 +326,6 @@ class History:
         if name in stored and experiment in stored and not is_deleted(stored[experiment]):
             kept = self._homes.keys() & self._seen.keys()
             self._homes = {each: self._homes[each] & stored.keys() for each in kept}
-            # A move finds traces through their run, so those of a child that was deleted meanwhile stay.
-            self._stranded = {f"trace of {run}" for run in RUNS if run not in stored}
             self.take("move", (name, experiment), "python")
         else:
             self.take("gc", "", "python")
@@ -358,8 +356,6 @@ class History:
         if self._unfinished and self._unfinished[0] in after and self._unfinished[1] in after:
             return  # things count as being where the move will put them
         expected, self._homes = self._homes, read_homes(self._world)
-        expected |= {trace: self._homes[trace] for trace in self._stranded & self._homes.keys()}
-        self._stranded = set()
         assert not is_move or self._homes == expected
 
 

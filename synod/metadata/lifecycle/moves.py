@@ -2,7 +2,8 @@
 
 They may be too many for one transaction. So the transaction that moves the run also writes an *intent*, which is
 deleted after the last of them has followed. Any client can finish a move from its intent, and no experiment is marked
-as deleted, collected or deleted while an intent says that a run has left it.
+as deleted, collected or deleted while an intent says that a run has left it. A move finds belongings through their run,
+so the deletion of a run finishes the moves first.
 """
 
 from __future__ import annotations
@@ -67,6 +68,15 @@ async def write_intent(
 async def read_intents(backend: Backend, revision: int) -> list[MoveIntent]:
     """Return the unfinished moves."""
     return [_decode_intent(item.value) for item in await backend.db.read_prefix(backend.keys.moves, revision)]
+
+
+async def read_following_children(backend: Backend, revision: int) -> dict[int, int]:
+    """Return the child runs that the unfinished moves take along, each with the experiment that it joins."""
+    return {
+        child: intent.target
+        for intent in await read_intents(backend, revision)
+        for child in await read_children(backend, [intent.run], intent.children_from, revision)
+    }
 
 
 async def finish_moves(backend: Backend, revision: int) -> None:

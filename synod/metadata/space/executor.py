@@ -19,7 +19,8 @@ from synod.metadata.attempts.forks import has_new_forks, read_forks
 from synod.metadata.attempts.selections import copy_beginning
 from synod.metadata.backend import Backend
 from synod.metadata.errors import MetadataError, NotFound, PartlyDeleted
-from synod.metadata.model import FILE_TYPE, RESERVED, Artifact, Execution
+from synod.metadata.lifecycle.moves import finish_moves, read_intents
+from synod.metadata.model import EXPERIMENT, FILE_TYPE, RESERVED, Artifact, Execution
 from synod.metadata.objects.reader import decode_edge
 from synod.metadata.objects.staging import roll_back_dead
 from synod.metadata.space.planner import Planner, Scope, Step
@@ -69,12 +70,18 @@ class PlanExecutor:
     async def delete(self, select: Selector, scope: Scope) -> None:
         """Plan and execute a deletion, and again if it races with a writer. Raises the planner's errors, `Conflict`."""
         db, report = self._backend.db, self._report
+        # The targets before any moves were finished. A filter may match other runs afterwards, and those stay.
+        before_moves: set[int] | None = None
         for _ in range(PLANS_MAX):
             # The edges that a dead run has staged would dangle.
             revision = await (db.revision() if report.dry_run else roll_back_dead(db))
             planner = Planner(self._backend, scope, revision)
             try:
-                steps = await planner.plan(await select(revision))
+                targets = [each for each in await select(revision) if before_moves is None or each in before_moves]
+                steps = await planner.plan(targets)
+                if before_moves is None and not report.dry_run and await self._finish_moves(steps, revision):
+                    before_moves = set(targets)
+                    continue
                 self.traced.update(step.node.obj.id for step in steps if step.node.has_traces)
                 forks = await self._preserve_forks(steps, revision)
                 if not report.dry_run:
@@ -98,6 +105,20 @@ class PlanExecutor:
     @property
     def _done(self) -> int:
         return 0 if self._report.dry_run else len(self._report.deleted) + len(self._report.purged)
+
+    async def _finish_moves(self, steps: list[Step], revision: int) -> bool:
+        """Finish the moves that may need a planned run to find its children and traces. Returns True if there were any.
+
+        An experiment goes without that: the planner refuses one that a move has left, and into its target a move would
+        only bring more to delete.
+        """
+        objects = [step.node.obj for step in steps]
+        if any(obj.type == EXPERIMENT for obj in objects) or not any(isinstance(obj, Execution) for obj in objects):
+            return False
+        if not await read_intents(self._backend, revision):
+            return False
+        await finish_moves(self._backend, revision)
+        return True
 
     async def _preserve_forks(self, steps: list[Step], revision: int) -> dict[int, int]:
         """Report the forks that outlive their source, and give them their beginnings before anything is deleted.

@@ -18,7 +18,7 @@ from synod.metadata.errors import MetadataError, WrongState, referenced
 from synod.metadata.homes import IMPLICIT_ROLE, choose_home, is_default, rank_homes
 from synod.metadata.lifecycle.belongings import Belonging, BelongingsReader, Operation, classify_output, takes
 from synod.metadata.lifecycle.experiments import experiments_among
-from synod.metadata.lifecycle.moves import read_intents
+from synod.metadata.lifecycle.moves import read_following_children, read_intents
 from synod.metadata.model import (
     ARTIFACT_URI,
     DATASET_REFERENCE_TYPE,
@@ -121,6 +121,8 @@ class Planner:
         self._nodes: dict[int, Node] = {}
         self._steps: dict[int, Step] = {}
         self._experiments: dict[int, Context] = {}
+        self._following: dict[int, int] | None = None
+        """The experiment to which an unfinished move takes each child run. It is read only if a cascade needs it."""
         self._mounted: dict[int, str] = {}
         """The files and runs through which a version that stays is served, with its label."""
         self.kept: dict[int, str] = {}
@@ -176,6 +178,8 @@ class Planner:
     async def _load_experiments(self, steps: Sequence[Step]) -> None:
         """Read the experiments that decide about the child runs at these steps, without their many edges."""
         runs = [step.node for step in steps if step.node.neighbours(EdgeCode.CHILD_RUNS)]
+        if runs and self._scope.cascade and not self._scope.sweep and self._following is None:
+            self._following = await read_following_children(self._backend, self._revision)
         for step in steps:
             parts = self._at(step.node, EdgeCode.MEMBERS, EdgeCode.CHILD_RUNS)
             runs += [part for part in parts if isinstance(part.obj, Execution)]
@@ -222,15 +226,21 @@ class Planner:
         A child that was started in another experiment goes with its parent. A moved one differs from it in that it
         stores its artifact URI, as the moves of all releases make it do. A few other runs store one, and stay too.
         """
-        shared = {each.id for each in self._named_experiments(parent)}
+        shared = self._experiments_after_moves(parent)
         for child in self._at(parent, EdgeCode.CHILD_RUNS):
             own = self._named_experiments(child)
-            if own and shared.isdisjoint(each.id for each in own) and ARTIFACT_URI in child.obj.custom:
+            if own and shared.isdisjoint(self._experiments_after_moves(child)) and ARTIFACT_URI in child.obj.custom:
                 self._keep(
                     child, f"is in {own[0].label}, outside its parent's experiments; {advise_removal(child.obj.id)}"
                 )
             else:
                 yield child
+
+    def _experiments_after_moves(self, run: Node) -> set[int]:
+        """Return the ids of a run's named experiments, and of the one to which an unfinished move takes it."""
+        ids = {each.id for each in self._named_experiments(run)}
+        target = (self._following or {}).get(run.obj.id)
+        return ids if target is None else ids | {target}
 
     def _named_experiments(self, run: Node) -> list[Context]:
         """Return a run's experiments, the home first. ``default`` counts only if it is the home and not implicit."""

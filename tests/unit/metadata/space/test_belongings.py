@@ -183,6 +183,52 @@ def test_an_interrupted_move_loses_nothing(world, run, after, then):
     assert (present(world, "new"), homes(world, "child")) == (set(Belonging), {"new"})
 
 
+def start_family(world):
+    with start(world, "owner") as owner, start(world, "child", parent=owner) as child:
+        start(world, "grandchild", parent=child).finish()
+    return owner.id
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(("deleted", "after"), [("owner", 1), ("child", 1), ("child", 2)])
+def test_a_run_that_is_deleted_during_a_move_leaves_nothing_behind(world, deleted, after):
+    owner = start_family(world)
+    log_trace(world, TRACE, str(objects(world)["old"].id), objects(world)[deleted].mlflow_id)
+    with interrupted_move(after), pytest.raises(synod.PartlyMoved):
+        world.md.move_run(owner, "new")
+    revision = world.md.revision()
+    world.md.delete(objects(world)[deleted], keep="used", dry_run=True)
+    assert world.md.revision() == revision
+    world.md.delete(objects(world)[deleted], keep="used")
+    collect(world, "old")
+    assert objects(world).keys() >= {"owner", "child", "grandchild"} - {deleted}
+    assert search_traces(world, "new") == [TRACE]
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("target", "after", "taken"),
+    [("owner", 1, "owner child grandchild"), ("child", 2, "child grandchild"), ("new", 1, "new owner")],
+)
+def test_a_cascade_during_a_move_takes_what_its_dry_run_lists(world, target, after, taken):
+    world.md.move_run(owner := start_family(world), "between")  # a cascade spares only children that have moved
+    with interrupted_move(after), pytest.raises(synod.PartlyMoved):
+        world.md.move_run(owner, "new")
+    stored = objects(world)
+    for dry_run in (True, False):
+        report = world.md.delete(stored[target], cascade=True, dry_run=dry_run)
+        assert report.deleted.keys() == {stored[name].id for name in taken.split()}
+
+
+@pytest.mark.heavy
+def test_a_deletion_takes_no_run_that_matches_only_because_it_has_finished_a_move(world):
+    owner = start_family(world)
+    with interrupted_move(1), pytest.raises(synod.PartlyMoved):
+        world.md.move_run(owner, "new")
+    assert world.md.delete_all("synod.run", "context = 'new'", keep="used").deleted.keys() == {owner}
+    assert homes(world, "child") == {"new"}
+
+
 @pytest.mark.heavy
 def test_children_keep_their_other_experiments_and_forks_and_linked_traces_stay(world, run, caplog):
     start(world, "grandchild", "other", parent=objects(world)["child"].id).finish()
