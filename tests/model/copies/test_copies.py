@@ -30,6 +30,26 @@ def test_the_model_knows_that_a_moved_run_takes_its_version(tmp_path):
         world.compare(site)
 
 
+@pytest.mark.parametrize(("own_name", "expected"), [(None, "theirs"), ("ours", "ours")])
+def test_a_new_attempt_brings_its_name_unless_the_copy_was_renamed(tmp_path, own_name, expected):
+    """The model allows either name."""
+    with closing(Sites(tmp_path)) as world:
+        source, site = world.sites[:2]
+
+        def copy():
+            rules.export_all.function(world, site=source, is_cut_short=False)
+            rules.restore.function(world, site=site, source=world.copies[-1], writes=None)
+
+        rules.record_run.function(world, site=source, name="first", experiment="vision", key=None)
+        copy()
+        if own_name:
+            rules.rename_run.function(world, site=site, run=0, name=own_name)
+        rules.resume.function(world, site=source, run=0, step=1, more=1)
+        rules.rename_run.function(world, site=source, run=0, name="theirs")
+        copy()
+        assert [run.name for run in site.state.runs.values()] == [expected]
+
+
 @pytest.mark.parametrize("name", first_and_last(list(PLANTED)))
 def test_random_search_finds_a_planted_bug(tmp_path, name):
     bug = PLANTED[name]
