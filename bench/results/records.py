@@ -277,7 +277,7 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     pause_s: tuple[float, float] | None = None
     """Start and end of the longest time without a completed operation during the fault; None if not measured."""
     late_s: float = 0.0
-    """How long its injection or its healing had to wait for that of earlier faults."""
+    """How long its injection or its healing had to wait, for earlier faults or for an election."""
     address: Literal["", "refused", "silent"] = ""
     """What the replica's peers saw: refused connections, which start a fast failover, or silence. It is empty if the
     replica went on answering, and in runs of 0.8.0 and earlier.
@@ -296,16 +296,16 @@ class FaultEvent(msgspec.Struct, kw_only=True):
         """The time from the fault until the cluster could commit again."""
         return None if self.recovered_s is None else 1e3 * (self.recovered_s - self.at_s)
 
-    def precedes_cause(self, other: FaultEvent, stalled_s: float) -> bool:
+    def precedes_cause(self, other: FaultEvent, stalled_s: float, margin_ms: float = STALL_MARGIN_MS) -> bool:
         """Return True if ``other`` came later, and is the likelier cause of an outage that began at ``stalled_s``.
 
         An outage is dated from the last progress, which is a little before its cause. So the nearer fault counts:
         of faults at 2 s and 5 s, the second caused an outage from 4.98 s, and the first one from 2.01 s.
-        Commits in flight outlast a fault, so it stays a cause of any outage that begins within `STALL_MARGIN_MS`.
+        Commits in flight outlast a fault, so it stays a cause of any outage that begins within ``margin_ms``.
         """
         is_later = other.at_s > self.at_s and not other.error and other.kind != "heal"
         progressed_s = stalled_s - self.at_s
-        return is_later and 1e3 * progressed_s > STALL_MARGIN_MS and other.at_s - stalled_s < progressed_s
+        return is_later and 1e3 * progressed_s > margin_ms and other.at_s - stalled_s < progressed_s
 
     @property
     def is_late(self) -> bool:

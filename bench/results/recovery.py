@@ -11,9 +11,12 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 from math import inf
+from typing import Final
 
 from bench.results.records import STALL_MARGIN_MS, FaultEvent
 from replica.consensus.interface import Capabilities
+
+_SLOWDOWNS: Final = frozenset({"slow", "slow-disk", "flaky"})
 
 
 def recovers_by_election(capabilities: Capabilities) -> bool:
@@ -29,6 +32,8 @@ class CommitLog:
         self._terms: dict[int, set[str]] = {}
         self._position = -1
         self._elections_s: list[float] = []
+        self._leaders: list[tuple[float, int]] = []
+        """When each leader was first seen, including the one with which the run began."""
         self._commits_s: list[float] = []
 
     def observe(self, at_s: float, replica: int, *, leads: bool, term: str, position: int) -> None:
@@ -38,6 +43,7 @@ class CommitLog:
         # A deposed leader that wakes up still claims its old term, which is no election.
         if leads and self._by_election and term not in terms:
             terms.add(term)
+            self._leaders.append((at_s, replica))
             if not is_first:
                 self._elections_s.append(at_s)
         if position > self._position:
@@ -59,7 +65,16 @@ class CommitLog:
         """Return the time from which an outage belongs to ``later``: the last commit before it, or its injection."""
         index = bisect_left(self._commits_s, later.at_s)
         committed_s = self._commits_s[index - 1] if index else -inf
-        return committed_s if fault.precedes_cause(later, committed_s) else later.at_s
+        # A commit soon after a fault may have been in flight. But if a graver fault follows, the first was harmless.
+        margin_ms = 0.0 if self._severity(later) > self._severity(fault) else STALL_MARGIN_MS
+        return committed_s if fault.precedes_cause(later, committed_s, margin_ms) else later.at_s
+
+    def _severity(self, fault: FaultEvent) -> int:
+        """Rank a fault by how likely it is to cause an outage: a slowdown, any other, and one of the leader."""
+        if fault.kind in _SLOWDOWNS:
+            return 0
+        leader = next((replica for at_s, replica in reversed(self._leaders) if at_s <= fault.at_s), None)
+        return 2 if fault.replica == leader else 1
 
     def _next_commit_s(self, from_s: float) -> float:
         index = bisect_left(self._commits_s, from_s)

@@ -69,6 +69,24 @@ async def test_an_outage_is_not_blamed_on_an_earlier_harmless_fault(tmp_path):
     assert blamed == [True, False]
 
 
+@pytest.mark.parametrize("first", ["0.8s slow leader 1ms", "0.8s kill follower"])
+async def test_a_milder_fault_just_before_an_outage_does_not_lengthen_it(tmp_path, first):
+    run = await simulate(tmp_path, first, "1s power-off leader", seconds=2, cluster={"replicas": 5})
+    harmless, harmful = run.faults
+    assert harmless.recovery_ms is None
+    assert run.recovery_ms == harmful.recovery_ms > 0
+
+
+def test_the_loss_of_the_leader_keeps_its_outage_if_a_follower_fails_just_after():
+    commits = CommitLog(by_election=True)
+    for tick in range(40):  # the log stalls from 2 s to 3 s
+        for replica, leads in ((1, tick < 19), (2, tick >= 30)):
+            commits.observe(tick / 10, replica, leads=leads, term=str(replica), position=0 if 20 < tick < 30 else tick)
+    faults = [FaultEvent(at_s=1.9, kind="kill", replica=1), FaultEvent(at_s=2.05, kind="kill", replica=3)]
+    commits.annotate(faults)
+    assert faults[0].recovered_s == 3.0
+
+
 async def test_commits_in_flight_do_not_shift_an_outage_to_a_later_fault(tmp_path):
     faults = ("0.2s slow 1 1ms", "1s power-off 2", "1.1s slow 3 1ms")
     run = await simulate(tmp_path, *faults, protocol="mencius", seconds=2, rate=40, cluster={"topology": "wan3"})
