@@ -149,7 +149,8 @@ def fault_lines(run: RunResult) -> list[str]:
             how = "could commit again, under a new leader," if fault.elected else "committed again"
             lines.append(f"{what}: the cluster {how} after {duration_text(fault.recovery_ms)}")
         if fault.is_late:
-            lines.append(f"{what} began or ended {fault.late_s:.1f} s late: faults are applied one at a time")
+            why = "faults are applied one at a time, or it waited for an election"
+            lines.append(f"{what} began or ended {fault.late_s:.1f} s late: {why}")
     if lines and not run.impacts and run.summary.max_ms > 2e3 * run.summary.gap_s:
         # A run of 0.6.0 or earlier, in which other operations went on completing while some waited.
         lines.append(f"{run.deployment.label}: the slowest operation took {run.summary.max_ms:,.0f} ms")

@@ -177,8 +177,8 @@ class Timeline:
             return
         active = _ActiveFault(fault=fault, event=event)
         try:
-            active.replica = event.replica = self._resolve(fault.replica)
-            active.peer = event.peer = self._resolve(fault.peer, other_than=active.replica)
+            active.replica = event.replica = self._resolve(fault, fault.replica)
+            active.peer = event.peer = self._resolve(fault, fault.peer, other_than=active.replica)
             if active.peer and active.peer == active.replica:
                 raise ClusterError(f"replica {active.replica} has no link to {fault.peer}")
             event.detail = self._detail(fault, active)
@@ -238,7 +238,7 @@ class Timeline:
         role = f" ({fault.replica})" if isinstance(fault.replica, str) else ""
         return named.text() + role
 
-    def _resolve(self, named: int | str, *, other_than: int = 0) -> int:
+    def _resolve(self, fault: Fault, named: int | str, *, other_than: int = 0) -> int:
         if isinstance(named, int):
             return named
         deadline = self._clock() + LEADER_WAIT_S
@@ -251,7 +251,8 @@ class Timeline:
         others = [entry.replica for entry in self._members.layout.replicas if entry.replica not in {leader, other_than}]
         if not others:
             raise ClusterError("there is no follower")
-        return others[0]
+        active = [(each.fault, each.fault.group or (each.replica,)) for each in self._active]
+        return fault.choose_follower(others, leader, active)
 
     def _reconfigure(self, change: _ActiveFault) -> None:
         """Change the membership or the protocol, and record when the change was complete."""

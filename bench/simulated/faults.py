@@ -77,7 +77,7 @@ class FaultInjector:
         if fault.replica:
             (event.replica,) = replicas
         if fault.peer:
-            event.peer = self._identify(fault.peer, other_than=event.replica)
+            event.peer = self._identify(fault, fault.peer, other_than=event.replica)
             if event.peer in {0, event.replica}:
                 event.error = f"replica {event.replica} has no link to {fault.peer}"
                 return
@@ -92,17 +92,18 @@ class FaultInjector:
     def _resolve(self, fault: Fault) -> tuple[int, ...]:
         if fault.region:
             return tuple(replica for replica, region in self._regions.items() if region == fault.region)
-        replica = self._identify(fault.replica)
+        replica = self._identify(fault, fault.replica)
         return (replica,) if replica else fault.group
 
-    def _identify(self, named: int | str, *, other_than: int = 0) -> int:
+    def _identify(self, fault: Fault, named: int | str, *, other_than: int = 0) -> int:
         """Return the id of a replica that may be named by its role; 0 if none has that role."""
         if isinstance(named, int):
             return named
         leader = self._leader()
         if named == "leader" or not leader:
             return leader
-        return next((replica for replica in self._regions if replica not in {leader, other_than}), 0)
+        others = [replica for replica in self._regions if replica not in {leader, other_than}]
+        return fault.choose_follower(others, leader, [(each.fault, each.replicas) for each in self._active])
 
     def _heal(self, only: FaultEvent | None = None) -> None:
         for active in self._active:

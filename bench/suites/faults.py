@@ -31,6 +31,9 @@ The last four are *reconfigurations*. They are permanent.
 On real processes, faults are injected and healed one at a time, so a reconfiguration or a slow restart holds up the
 next. The report gives the actual times, and flags a fault that was more than half a second late.
 
+``follower`` is the first one that no fault has taken down or cut off, if there is one. To ``remove`` or ``replace``, it
+is the first in any state.
+
 Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,
 ``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``, ``3s replace follower``,
@@ -42,7 +45,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from typing import Any, Final, Literal, TypeAlias
 
@@ -87,6 +90,7 @@ ON_DISKS: Final = frozenset({"slow-disk", "hung-disk"})
 CRASHES: Final = frozenset({"kill", "crash", "power-off"})
 """The faults that end a process without a shutdown."""
 _ON_REPLICAS: Final = ON_DISKS | CRASHES | {"stop", "pause", "remove", "replace"}
+_DISABLING: Final = CRASHES | {"stop", "pause", "hung-disk"}
 _ON_REGIONS: Final = ("kill", "crash", "stop", "pause", "partition", "power-off")
 RECONFIGURATIONS: Final = frozenset({"add", "remove", "replace", "switch"})
 ON_LINKS: Final = frozenset({"drop", "slow", "flaky"})
@@ -188,6 +192,17 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         if self.kind == "partition" and 2 * len(lost) > len(regions):
             lost = regions.keys() - lost  # the minority is cut off, whichever side the fault names
         return sorted({*regions.values()} - {region for member, region in regions.items() if member not in lost} - {""})
+
+    def choose_follower(
+        self, followers: Sequence[int], leader: int, active: Sequence[tuple[Fault, Collection[int]]]
+    ) -> int:
+        """Return the replica that ``follower`` means, or 0. ``active`` has each active fault with its replicas."""
+        if self.kind in RECONFIGURATIONS:  # so ``kill follower`` and then ``replace follower`` repair the cluster
+            active = ()
+        down = {replica for fault, replicas in active if fault.kind in _DISABLING for replica in replicas}
+        sides = [replicas for fault, replicas in active if fault.kind == "partition"]
+        cut_off = {replica for side in sides for replica in followers if (replica in side) != (leader in side)}
+        return min(followers, key=lambda replica: (replica in down, replica in cut_off), default=0)
 
     def text(self) -> str:
         """Describe the fault for a plot or a table."""

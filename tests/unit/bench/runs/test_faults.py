@@ -21,6 +21,7 @@ from deploy.administration import admin
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
 from tests.support.nodes import eventually
 from tests.unit.bench.result_fixtures import run_result
+from tests.unit.bench.simulated.simulated_faults_support import FOLLOWER_CHOICES
 
 
 @pytest.mark.parametrize(
@@ -223,6 +224,23 @@ async def test_a_fault_that_waited_for_a_leader_is_late(injected):
     [event] = timeline.events()
     assert event.late_s == event.at_s >= 2
     assert event.is_late
+    assert "waited for an election" in fault_lines(run_result("x", "a", faults=[event]))[0]
+
+
+@pytest.mark.parametrize(("faults", "replicas"), FOLLOWER_CHOICES)
+async def test_a_follower_is_one_that_the_fault_can_still_affect(injected, faults, replicas):
+    timeline = make_timeline([f"0s {fault}" for fault in faults], FakeCluster())
+    await timeline.start(time.monotonic())
+    await eventually(lambda: len(timeline.events()) == len(faults), "the faults")
+    await timeline.stop()
+    assert [event.peer or event.replica for event in timeline.events()] == replicas
+    assert not any(event.error for event in timeline.events())
+
+
+async def test_the_follower_to_replace_is_the_one_that_is_down(injected):
+    cluster = FakeCluster()
+    await (await play(cluster, "0s kill follower", "0s replace follower")).stop()
+    assert cluster.done == [("kill", 1), ("replace", 1)]
 
 
 @pytest.mark.parametrize("kind", ["kill", "pause"])

@@ -8,6 +8,19 @@ from bench.runs.runner import Settings, run_suite
 from bench.suites.config import parse_suite
 from bench.suites.faults import parse_fault
 
+FOLLOWER_CHOICES = [
+    (["kill follower", "kill follower"], [1, 3]),
+    (["pause follower", "power-off follower"], [1, 3]),
+    (["partition follower", "partition follower"], [1, 3]),
+    (["partition 2,3", "kill follower"], [0, 3]),
+    (["kill 1", "drop leader -> follower"], [1, 3]),
+    (["kill 1", "heal", "kill follower"], [1, 0, 1]),
+    (["slow follower 1ms", "slow follower 1ms"], [1, 1]),
+    (["partition 3", "kill 1", "kill follower"], [0, 1, 3]),
+    (["pause 1", "pause 3", "kill follower"], [1, 3, 1]),
+]
+"""Faults among three replicas, of which 2 leads, and the peer or else the replica that each resolves to."""
+
 
 async def simulate(directory, *faults, protocol="multipaxos", seconds=4.0, rate=60.0, **fields):
     experiment = {

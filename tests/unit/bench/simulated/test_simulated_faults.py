@@ -2,10 +2,22 @@
 
 import pytest
 
+from bench.simulated.faults import FaultInjector
 from bench.simulated.service import ReadService
+from bench.suites.faults import parse_faults
 from replica.consensus.registry import BUILT_IN
+from replica.simulation.environment.world import World
 from replica.verification.history import read_history
-from tests.unit.bench.simulated.simulated_faults_support import simulate
+from tests.unit.bench.simulated.simulated_faults_support import FOLLOWER_CHOICES, simulate
+
+
+@pytest.mark.parametrize(("faults", "replicas"), FOLLOWER_CHOICES)
+def test_a_follower_is_one_that_the_fault_can_still_affect(faults, replicas):
+    world = World(0)
+    injector = FaultInjector(world, 0, regions=dict.fromkeys((1, 2, 3), ""), leader=lambda: 2, apply=lambda _: None)
+    injector.schedule(parse_faults([f"{at}s {fault}" for at, fault in enumerate(faults)]), 9)
+    world.run(9)
+    assert [event.peer or event.replica for event in injector.events] == replicas
 
 
 @pytest.mark.heavy
