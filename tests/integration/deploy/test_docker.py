@@ -288,9 +288,12 @@ def release_0_6_0(project, sources, files):
     """Make the project use the Compose files and the code of 0.6.0. The code is mounted, to save a build."""
     extract_commit(sources, LAST_AT_LEVEL_5, "synod", "replica", "deploy")
     write_entry_points(sources, LAST_AT_LEVEL_5)
+    program = sources / "program"  # the image's own imports a module that 0.6.0 lacks
+    program.write_text("#!/opt/synod/bin/python\nfrom replica.cli import main\nraise SystemExit(main())\n")
+    program.chmod(0o755)
     on_host("chmod", "-R", "a+rwX", str(sources))  # for its bytecode
     mounted = {
-        "volumes": [f"{sources}:/release"],
+        "volumes": [f"{sources}:/release", f"{program}:/opt/synod/bin/synod:ro"],
         "environment": {"PYTHONPATH": "/release"} | REPLICA_SETTINGS["environment"],
     }
     replaced = {name: (sources / "deploy" / name).read_text() for name in ("compose.yaml", *files)}
