@@ -37,7 +37,11 @@ def start(model, attempt, run=None, *, leased):
     if attempt.step is not None:
         run.points = [point for point in run.points if point[1] < attempt.step]
         run.files = [file for file in run.files if file.step is None or file.step < attempt.step]
-        for output in (*run.files, *run.versions):
+    for output in (*run.files, *run.versions):
+        if output.uploaded and output.order[1] > attempt.started:
+            # MLflow's client names no attempt, so this is the latest one's, whenever its spool is synced.
+            output.late_owner = attempt.started
+        elif attempt.step is not None:
             output.is_cut_off |= attempt.step == 0 or (output.step is not None and output.step > attempt.step)
     attempt.run = run
     steps = [step for _, step, _ in run.points] + [file.step for file in run.files if file.step is not None]

@@ -146,5 +146,6 @@ def _superseded(series, keep, with_cut_off):
     groups = {}
     for output in sorted(series, key=lambda output: output.order):
         if with_cut_off or not output.is_cut_off:
-            groups.setdefault(output.order[0] if output.is_cut_off else None, []).append(output)
+            owner = output.late_owner or output.order[0]
+            groups.setdefault(owner if output.is_cut_off else None, []).append(output)
     return [output for group in groups.values() for output in group[:-keep]]

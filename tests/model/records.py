@@ -31,6 +31,8 @@ class File:
     step: int | None = None
     """Only media have one."""
     is_cut_off: bool = False
+    late_owner: int = 0
+    """For an upload: the start of an offline attempt that was running then, and that the store has learnt of later."""
 
     @property
     def path(self):
@@ -60,6 +62,10 @@ class Version:
     """The run and the directory in it from which it was registered."""
     step: int | None = None
     is_cut_off: bool = False
+    uploaded: bool = False
+    """It was created through MLflow's API."""
+    late_owner: int = 0
+    """As for a `File`."""
 
     @property
     def ref(self):

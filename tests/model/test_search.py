@@ -57,3 +57,23 @@ def test_a_late_spool_from_step_0_gets_a_run_of_its_own_beside_a_moved_one(tmp_p
             assert [run.experiment.name for run in state.world.model.runs] == ["speech", "vision"]
         finally:
             state.teardown()
+
+
+@pytest.mark.heavy
+def test_what_mlflow_adds_after_an_offline_restart_is_not_cut_off(tmp_path):
+    job = {"name": "tuned", "experiment": "vision", "key": "job", "step": 0, "reopen": True}
+    with clusters.in_process(tmp_path) as cluster, internals.without_background_uploads():
+        state = Search(cluster, thorough=True).machine()
+        try:
+            state.first_training(host="host-b", end=None, work=[("model", "net", 2, None)], **job)
+            state.train_offline(host="host-a", end="CANCELED", work=[], **job)
+            state.register_logged_file(attempt=0, by_run=True, logged="directory", name="net")
+            state.upload_file(name="epoch-1.pt", ranks=1, run=0, via="PUT artifacts/{path}")
+            state.sync(attempt=0, whole_host=True)
+            state.upload_file(name="epoch-2.pt", ranks=1, run=0, via="PUT artifacts/{path}")
+            state.prune(keep=1, pattern="epoch-*.pt", run=0, via="Metadata.prune")
+            state.gc(keep=1, mode="now", pattern="net", via="md gc")
+            assert [file.name for file in state.world.model.runs[0].files] == ["model-1", "epoch-2.pt"]
+            assert [version.state for version in state.world.model.versions] == ["PUBLISHED"] * 2
+        finally:
+            state.teardown()

@@ -36,7 +36,8 @@ def _named(version):
 
 def create_version(world, registered, content, run, request, **fields):
     created = world.mlflow("POST model-versions/create", name=registered.name, **request)["model_version"]
-    version = world.model.add_version(registered.name, content, run, order=world.model.next_order(run), **fields)
+    order = world.model.next_order(run)
+    version = world.model.add_version(registered.name, content, run, order=order, uploaded=True, **fields)
     assert created["version"] == str(version.number)
 
 
