@@ -362,7 +362,7 @@ def cost_after_unrelated_writes(uploads, operation, *, reopen):
         replica.do(*map(Delete, keys[::3]))
     if reopen:
         replica.restart()
-    replica.machine.query([Get(b"k/")])
+    replica.machine.query([Range(b"m", b"n", count_only=True)])  # the first range loads the directory of a large index
     store.take()
     metered = sum(replica.machine.query_steps([operation]))
     counts = store.take()

@@ -14,6 +14,7 @@ PARSER = re.compile(r"""\.r?(?:partition|split|find|index)\(["']@["']|\bre\.\w+\
 OTHER_SYNTAXES = {
     "bench/shaping.py": "REGION@ADDRESS",
     "replica/backup/online.py": "PASSWORD@HOST",
+    "replica/gateways/etcd/administration.py": "PASSWORD@HOST",
     "synod/cli/arguments.py": "PASSWORD@HOST",
     "synod/cli/md/mlflow_export.py": "PASSWORD@HOST",
     "replica/node/config/loading.py": "ADDRESS@REGION",
