@@ -94,10 +94,12 @@ async def wait_for_keys(node, expected: dict[bytes, bytes]) -> None:
 async def test_the_log_is_replayed_if_a_power_cut_took_the_state(tmp_path, protocol):
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await start_with_data(cluster)
-        async with connect_async(url_of(cluster), timeout_s=30) as store:
-            for number in range(6):  # a decision becomes durable with a later write
+        # A decision becomes durable with a later write to its log. Under SDPaxos, each replica has a log of its own.
+        endpoints = url_of(cluster).split(",")
+        for number in range(6):
+            async with connect_async(endpoints[number % 3 if protocol == "sdpaxos" else 0], timeout_s=30) as store:
                 await store.put(b"later", b"%d" % number)
-                await wait_for_keys(cluster.running[1], {**DATA, b"later": b"%d" % number})
+            await wait_for_keys(cluster.running[1], {**DATA, b"later": b"%d" % number})
     (tmp_path / "replica-1" / "state" / "STATE").unlink()
     assert "had to be rebuilt" in back_up_directory(tmp_path / "backup", tmp_path / "replica-1").header.behind
     rescued = contents(tmp_path / "backup")

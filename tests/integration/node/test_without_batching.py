@@ -24,13 +24,14 @@ def totals(cluster):
     return counted
 
 
-async def write_concurrently(cluster, messages):
+async def write_concurrently(cluster, protocol, messages):
     """Return the growth of the metrics, once the replicas have sent at least ``messages``."""
     async with connect_async(",".join(cluster.endpoints), timeout_s=60) as store:
         await store.put("key", "first")
         before = totals(cluster)
         await asyncio.gather(*(store.put("key", str(number)) for number in range(CONCURRENT)))
-        assert (await store.get("key")).value.isdigit()
+        consistency = "stale" if protocol == "dynamo" else "linearizable"
+        assert (await store.get("key", consistency=consistency)).value.isdigit()
     for _ in range(3):  # followers outside the quorum may still be voting; heartbeats add too little to matter
         grown = totals(cluster) - before
         if grown["synod_peer_messages_sent"] >= messages:
@@ -48,7 +49,7 @@ def test_concurrent_writes_cost_the_messages_of_the_table(tmp_path, protocol):
     at_least = 0.75 * CONCURRENT * WRITE_MESSAGES[protocol]
     try:
         cluster.up()
-        grown = asyncio.run(write_concurrently(cluster, at_least))
+        grown = asyncio.run(write_concurrently(cluster, protocol, at_least))
     finally:
         cluster.down(timeout_s=5.0)
     assert grown["synod_peer_frames_sent"] >= grown["synod_peer_messages_sent"] >= at_least
