@@ -157,9 +157,7 @@ class Table:
         """Yield the rows that meet all conditions, from the files at the positions ``members`` or from all."""
         by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
         by_row = [each for each in conditions if not any(each is other for other in by_path)]
-        needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
-        if set(needed).issuperset(self.schema.names):  # a condition may refer to them by position
-            needed = list(dict.fromkeys([*self.schema.names, *needed]))
+        needed = self._needed_columns(columns, by_row)
         by_file = {PATH: pa.field(PATH, pa.string())} if PATH not in self.schema.names else {}
         schema = pa.schema([by_file.get(name) or self.schema.field(name) for name in needed])
         stored = [name for name in needed if name not in self._partitions and name not in by_file]
@@ -180,6 +178,13 @@ class Table:
                         yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
         finally:
             self._expect(())
+
+    def _needed_columns(self, columns: list[str], conditions: Sequence[Condition]) -> list[str]:
+        """Return the columns to read. If that is all, they keep the table's order: a condition may use positions."""
+        needed = [*columns, *(name for each in conditions for name in sorted(each.columns))]
+        if set(needed).issuperset(self.schema.names):
+            needed = [*self.schema.names, *needed]
+        return list(dict.fromkeys(needed))
 
     def _read_file(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """Yield a file's batches. If Arrow fails, find out whether the file or the condition is at fault."""
