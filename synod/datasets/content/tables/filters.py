@@ -143,10 +143,15 @@ def _warn_of_string_sets(term: Any) -> None:
                 _warn_of_string_sets(each)
 
 
+def has_position(condition: Any) -> bool:
+    """Return True if a condition may refer to a column by its position, as ``pc.field(2)`` does."""
+    return "FieldPath(" in str(condition)
+
+
 def referenced_columns(condition: Any, schema: Any) -> set[str]:
     """Return the columns that a condition uses. Raises `ContentError` for an unknown column or a type mismatch."""
     _validate(condition, schema)
-    if "FieldPath(" in str(condition):  # a position, as in `pc.field(2)`, is right only among all columns
+    if has_position(condition):  # which is right only among all columns
         return set(schema.names)
     found = set()
     for name in schema.names:

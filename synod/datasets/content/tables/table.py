@@ -27,7 +27,7 @@ from synod.datasets.content.tables.declared_types import (
     describe_correction,
     describe_misreading,
 )
-from synod.datasets.content.tables.filters import Condition, filter_batch
+from synod.datasets.content.tables.filters import Condition, filter_batch, has_position
 from synod.datasets.content.tables.formats import Meter, TableFile
 from synod.datasets.content.tables.type_advice import text_column_warnings
 from synod.datasets.content.tables.values import category_order
@@ -161,7 +161,7 @@ class Table:
         by_file = {PATH: pa.field(PATH, pa.string())} if PATH not in self.schema.names else {}
         schema = pa.schema([by_file.get(name) or self.schema.field(name) for name in needed])
         stored = [name for name in needed if name not in self._partitions and name not in by_file]
-        pushed = all_of([each for each in by_row if each.columns <= self._native])
+        pushed = all_of(list(filter(self._can_push_down, by_row)))
         chosen = range(len(self._files)) if members is None else members
         chosen = [index for index in chosen if self._may_match(index, by_path)] if by_path else chosen
         # Of a file with several blocks, a scan may need only some.
@@ -185,6 +185,10 @@ class Table:
         if set(needed).issuperset(self.schema.names):
             needed = [*self.schema.names, *needed]
         return list(dict.fromkeys(needed))
+
+    def _can_push_down(self, condition: Condition) -> bool:
+        """Return True if the connector may apply a condition. In a file, a position may mean another column."""
+        return condition.columns <= self._native and not has_position(condition.expression)
 
     def _read_file(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """Yield a file's batches. If Arrow fails, find out whether the file or the condition is at fault."""

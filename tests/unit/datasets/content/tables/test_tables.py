@@ -312,3 +312,9 @@ def test_a_position_in_a_filter_counts_the_columns_of_the_table(directory, colum
         batches = list(directory(files).batches(columns, condition))
         assert sum(map(len, batches)) == 1
         assert [row for batch in batches for row in batch.to_pylist()] == expected.to_pylist()
+
+
+@pytest.mark.parametrize(("position", "expected"), [(0, [{"c": 5, "a": 1}]), (1, [{"c": 1, "a": 5}])])
+def test_a_position_in_a_filter_holds_for_a_file_with_another_column_order(directory, position, expected):
+    data = directory({"1.parquet": {"c": [1], "a": [5]}, "2.parquet": {"a": [1], "c": [5]}})
+    assert data.to_arrow(filters=pc.field(position) > 2).to_pylist() == expected
