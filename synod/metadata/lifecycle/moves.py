@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from replica.client import KeyValue
 from synod.metadata.backend import Backend
 from synod.metadata.batching import batched, map_concurrently
-from synod.metadata.errors import logger
+from synod.metadata.errors import InvalidValue, UnitTooLarge, logger
 from synod.metadata.homes import rank_homes
 from synod.metadata.identifiers import artifact_uri_of
 from synod.metadata.lifecycle.belongings import BelongingsReader, classify_output, read_children, run_of_trace, takes
@@ -79,8 +79,12 @@ async def read_following_children(backend: Backend, revision: int) -> dict[int, 
     }
 
 
-async def finish_moves(backend: Backend, revision: int) -> None:
-    """Finish the moves that are unfinished at a revision."""
+async def finish_moves(backend: Backend, revision: int, *, skip_stuck: bool = False) -> None:
+    """Finish the moves that are unfinished at a revision.
+
+    A move is *stuck* if it would make the record of a child or a trace too large. With ``skip_stuck``, that is only
+    logged, so that the record can still be deleted.
+    """
     db = backend.db
 
     async def finish(reader: BelongingsReader, item: KeyValue) -> bytes | None:
@@ -88,6 +92,14 @@ async def finish_moves(backend: Backend, revision: int) -> None:
             await _Move(backend, reader, item).finish()
         except _IntentOutdated:
             return item.key
+        except (UnitTooLarge, InvalidValue) as error:
+            if not skip_stuck:
+                raise
+            logger.warning(
+                "the move of the run %d cannot be finished, so children or traces stay in its former experiment: %s",
+                _decode_intent(item.value).run,
+                error.reason,
+            )
         return None
 
     items = await db.read_prefix(backend.keys.moves, revision)

@@ -117,7 +117,7 @@ class PlanExecutor:
             return False
         if not await read_intents(self._backend, revision):
             return False
-        await finish_moves(self._backend, revision)
+        await finish_moves(self._backend, revision, skip_stuck=True)
         return True
 
     async def _preserve_forks(self, steps: list[Step], revision: int) -> dict[int, int]:
