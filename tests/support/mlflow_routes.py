@@ -266,5 +266,7 @@ async def assert_budgets(client, meter, extra_requests=0):
         confirmation = route in CONFIRMED_FIRST and "round of 1: WhoAmI()" in cost.log
         # Any write may request the next block of serial numbers, without waiting for it.
         cost.requests -= any(isinstance(write, Add) and write.delta == BLOCK_SERIALS for write in cost.written)
-        allowance = {"rounds": confirmation, "requests": extra_requests}
+        # With authentication, an administrator's registration also looks up whose files it shares.
+        lookups = bool(extra_requests) and route == "POST model-versions/create"
+        allowance = {"rounds": confirmation, "requests": extra_requests + lookups}
         counts.check(f"route {route}", cost, exactly=(), at_most=("rounds", "requests"), allowance=allowance)

@@ -61,7 +61,7 @@ class ArtifactScope:
         keys = rights.writable if write else rights.readable
         return keys == ALL_KEYS or (keys.covers(first, prefix_end(first)) and await self._owns(path, write=write))
 
-    async def allows_sharing(self, path: str) -> bool:
+    async def allows_sharing(self, path: str, known_revision: int = 0) -> bool:
         """Like `allows`, for files that all readers of the store will get. An administrator's rights add nothing."""
         if not await self.allows(path):
             return False
@@ -72,7 +72,8 @@ class ArtifactScope:
         file = Source(root).child(path)
         if not await asyncio.to_thread(access.may_read, file, root):
             return False
-        return not await ForeignFileFinder(self._backend.db, access).find([NamedFiles(file.uri, root, [file])])
+        finder = ForeignFileFinder(self._backend.db, access, known_revision=known_revision)
+        return not await finder.find([NamedFiles(file.uri, root, [file])])
 
     def is_hidden_from_team(self, path: str) -> bool:
         """Return True if the root is shared, and only administrators can reach a path."""

@@ -96,14 +96,16 @@ class _SourceFiles:
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
             await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
         owner = await paths.run_of(path)
-        if owner is None and not await paths.scope.allows_sharing(path):
+        if owner is None and not await paths.scope.allows_sharing(path, txn.revision):
             return VersionFiles(source.files)
         tree = owner and await self._trees.read(self._backend, owner.run, owner.directory, txn.revision)
         mounts = tree.logged_at(owner.name) if owner and tree else []
         name, role = (owner.name, SOURCE_ROLE + owner.name) if owner else ("", "model")
         if inherited := await self._inherit(txn, mounts, name):
             return inherited._replace(role=role)
-        has_directory = (owner is None or owner.directory.is_layer) and await paths.scope.allows_sharing(path)
+        has_directory = owner is None or (
+            owner.directory.is_layer and await paths.scope.allows_sharing(path, txn.revision)
+        )
         files = await self._list(txn, paths, path if has_directory else None, name, mounts)
         uri = await self._directory_of(files) if files else await self._empty_directory(paths, owner, path)
         if uri is None:
@@ -140,7 +142,7 @@ class _SourceFiles:
         contents: list[tuple[Layer, Sequence[File]]] = []
         stored: dict[Layer, str] = {}
         for layer, path in mounts:
-            if path is None or not await paths.scope.allows_sharing(path):
+            if path is None or not await paths.scope.allows_sharing(path, txn.revision):
                 raise invalid(
                     f"The source includes {layer.name!r}, which is at {layer.uri}, where this server cannot read it "
                     "for this store. No version was created: log it into the server's artifact root."

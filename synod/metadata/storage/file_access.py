@@ -139,10 +139,12 @@ class ForeignFileFinder:
 
     Args:
         scan: read all registrations once, for a caller that asks about most files of the store.
+        known_revision: a revision that the caller has read at. Looking there for the store's own registrations takes
+            no consensus round. Those that it lacks, and all of other stores, are read at the newest revision.
     """
 
-    def __init__(self, db: Database, access: StoreAccess, *, scan: bool = False) -> None:
-        self._db, self._access, self._scan = db, access, scan
+    def __init__(self, db: Database, access: StoreAccess, *, scan: bool = False, known_revision: int = 0) -> None:
+        self._db, self._access, self._scan, self._known_revision = db, access, scan, known_revision
         self._registered: dict[bytes, set[bytes]] = {}
         """The groups of each store that was scanned, by its prefix."""
         self._prefixes: list[str] = []
@@ -152,7 +154,7 @@ class ForeignFileFinder:
         foreign, shared, unnamed = await asyncio.to_thread(self._classify, listings)
         if not shared:
             return foreign
-        unclaimed = set(shared) - await self._registered_among(self._db.keys, set(shared))
+        unclaimed = await self._find_unregistered(set(shared))
         unnamed &= unclaimed
         if unnamed and others is not None:
             async for uris in others:
@@ -182,11 +184,20 @@ class ForeignFileFinder:
                         in_root.add(path.group)
         return foreign, shared, in_root - _named_groups(listing.uri for listing in listings)
 
+    async def _find_unregistered(self, groups: set[bytes]) -> set[bytes]:
+        """Return the groups that this store has not registered."""
+        if self._known_revision:
+            groups = groups - await self._registered_at(self._db.keys, groups, self._known_revision)
+        return groups and groups - await self._registered_among(self._db.keys, groups)
+
+    async def _registered_at(self, keys: Keys, groups: set[bytes], revision: int) -> set[bytes]:
+        read = self._db.read_prefix
+        return {group for group in groups if await read(keys.registrations + group, revision, keys_only=True)}
+
     async def _registered_among(self, keys: Keys, groups: set[bytes]) -> set[bytes]:
         db = self._db
         if not self._scan:
-            revision, prefixes = await db.revision(), {group: keys.registrations + group for group in groups}
-            return {group for group in groups if await db.read_prefix(prefixes[group], revision, keys_only=True)}
+            return await self._registered_at(keys, groups, await db.revision())
         if keys.prefix not in self._registered:
             pages = db.scan_prefix(keys.registrations, await db.revision(), keys_only=True)
             self._registered[keys.prefix] = {keys.file_group(item.key) async for page in pages for item in page}
