@@ -47,7 +47,7 @@ class Adoptions:
         stores, pins, unrecorded = await self.read(), self._db.pins, {}
         if withdraw:
             await pins.require_maintainer("withdraw an adoption")
-        if (unknown := set(withdraw) - stores) and (others := sorted(stores - set(withdraw))):
+        if (unknown := set(withdraw) - stores) and (others := sorted(stores - {*withdraw, *adopt})):
             raise InvalidValue(
                 f"{min(unknown)} is not adopted, but {' and '.join(others)} {'is' if len(others) == 1 else 'are'}: "
                 "correct the id, or leave it out if it is withdrawn already"

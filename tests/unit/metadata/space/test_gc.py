@@ -139,6 +139,8 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
             report = await copy.gc(withdraw=original_id)
             assert report.adopted == []
             assert f"the files of the store {original_id} are not adopted any more" in describe_deletion(report)
+        for _ in range(2):
+            assert (await copy.gc(withdraw=original_id, adopt=mistyped)).adopted == [mistyped]
         assert left(await copy.delete(runs[3].id)) == {"foreign": 2}
     assert contents(root) == [b"plot", b"weights"]
 
