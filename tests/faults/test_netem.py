@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
+from bench.report.target_names import display_name
 from bench.results import merged_latencies, percentile_ms, read_results
 from deploy.emulation.topology import Topology, load_topology
 from tests.faults import guest_relay, guest_tcp
@@ -150,7 +151,7 @@ def test_multipaxos_epaxos_and_etcd_share_a_report_under_netem(tmp_path: Path) -
     assert (reported(lines, "status"), reported(lines, "left")) == (0, [])
     assert CliRunner().invoke(bench, ["report", str(directory)]).exit_code == 0
     for run in runs:
-        assert run.deployment.label in (directory / "report.html").read_text()
+        assert display_name(run.deployment) in (directory / "report.html").read_text()
         assert (run.verdict.answer, run.verdict.digests) == ("ok", "agree")
         assert run.network is not None
         assert (run.network.shaper, len(run.network.links)) == ("netem", 3 + 9)
