@@ -348,9 +348,9 @@ class Connection:
         finally:
             self._waiter = None
 
-    def _schedule_sweep(self) -> None:
+    def _schedule_sweep(self, delay_s: float = SWEEP_S) -> None:
         if self._sweeper is None:
-            self._sweeper = self._loop.call_later(SWEEP_S, self._sweep)
+            self._sweeper = self._loop.call_later(delay_s, self._sweep)
 
     def _sweep(self) -> None:
         self._sweeper = None
@@ -361,7 +361,7 @@ class Connection:
         self._after_engine()
         # While a send is scheduled, new operations do not call `_wake`, so nothing else would restart the sweeps.
         if not self.engine.idle or (self._awake and self._stream is not None):
-            self._schedule_sweep()
+            self._schedule_sweep(min(SWEEP_S, self._leader_probe.next_poll_s()))
         elif self._stream is None:
             self._awake = False  # the supervisor may be connecting for long; the next operation must restart the sweeps
 

@@ -37,6 +37,9 @@ FALSE_ALARM_S: Final = 30.0
 clients soon stop opening connections to its followers, which would slow it further.
 """
 
+TIMER_MARGIN_S: Final = 0.001
+"""A timer may fire this much too early, because event loops round its delay."""
+
 POLL_FIRST_S: Final = 0.1
 POLL_GROWTH: Final = 1.2
 """The interval between two queries to one replica grows from the first value by this factor."""
@@ -144,6 +147,11 @@ class LeaderProbe:
             for task in self._asking:
                 self._tasks.add(task)
                 task.add_done_callback(self._asked)
+
+    def next_poll_s(self) -> float:
+        """Return the time after which `poll` would start asking if the silence lasts; infinite if that has passed."""
+        left_s = self._threshold_s - self._silence_s()
+        return left_s + TIMER_MARGIN_S if left_s > 0 else inf
 
     def _cancel(self) -> None:
         asking, self._asking = self._asking, []
