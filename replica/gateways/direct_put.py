@@ -6,6 +6,9 @@ is proposed once and never retried. This saves 12 % of such a put's CPU time end
 If the leader definitely rejects the put, it is resubmitted in the session. If the leader is deposed meanwhile, the
 client receives `MaybeCommitted`. At most one put takes this path at a time; the others are batched in the session,
 which is bounded.
+
+A replica that commits on the writer thread does not use this path. Its disk may have stalled unnoticed. It would then
+step down, and only a session can take the put to the next leader.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class DirectPut:
             self._waiter is not None
             or not (isinstance(protocol, LeaderBasedProtocol) and protocol.accepting)
             or engine.driver.capabilities.follower_writes  # a leader that is deposed before its next step forwards
+            or not engine.loop.commits_inline
             or engine.availability.reason  # it is about to step down
             or engine.availability.refusal()
         ):

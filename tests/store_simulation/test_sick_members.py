@@ -44,6 +44,20 @@ async def test_only_calls_in_flight_fail(kind, role):
     await check_sick_member(cluster, node, kind, 7, Random(0))
 
 
+@pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
+@simulated
+async def test_a_lone_put_survives_the_step_down_of_the_leader_that_it_has_reached(protocol):
+    cluster = await start_cluster(protocol=protocol, settings=THREADED)
+    node = cluster.leader
+    client = Client(node)
+    await client("", "Put", key=b"k")
+    await asyncio.sleep(1)
+    with faults.delay_syncs(node.machine, inf):
+        await client("", "Put", key=b"k")
+        assert cluster.leader is not node
+        assert (await client("", "Range", key=b"k")).kvs[0].version == 2
+
+
 @simulated
 async def test_a_pause_costs_no_lease_under_a_rate_limit_that_is_half_used():
     cluster = await start_cluster(settings={"limits.client_operations_per_s_max": RATE_LIMIT})

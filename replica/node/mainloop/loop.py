@@ -468,6 +468,11 @@ class MainLoop:
         return self._writer.stall_s
 
     @property
+    def commits_inline(self) -> bool:
+        """Whether syncs block the event loop, instead of running on the writer thread."""
+        return self._writer.mode == "inline"
+
+    @property
     def sealed(self) -> bool:
         """Whether the epoch has ended and the next one has not started here."""
         return self._driver.sealed is not None

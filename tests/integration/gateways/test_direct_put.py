@@ -19,7 +19,7 @@ pytestmark = pytest.mark.heavy
 @pytest.fixture(params=["multipaxos", "raft"])
 async def cluster(tmp_path, request):
     settings = {"protocol__name": request.param, "protocol__options": LONG_ELECTION_TIMEOUTS}
-    async with nodes(tmp_path, etcd__enabled=True, **settings) as made:
+    async with nodes(tmp_path, etcd__enabled=True, sync_mode="inline", **settings) as made:
         await made.start()
         await made.ready()
         yield made
