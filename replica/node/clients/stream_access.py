@@ -54,7 +54,10 @@ class StreamAccess:
         previous = stream.grant
         if previous is None:
             if not self.identify(stream):
-                return wire.Code.UNAUTHENTICATED, "authentication was enabled: reconnect"
+                # Only a handshake can verify a password, so a client that has sent one must try again, not give up.
+                has_secret = stream.credentials is not None and stream.credentials.token
+                code = wire.Code.UNAVAILABLE if has_secret else wire.Code.UNAUTHENTICATED
+                return code, "authentication was enabled: reconnect"
         else:
             try:
                 _set_grant(stream, self._access.refresh(previous))
