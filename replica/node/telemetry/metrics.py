@@ -62,7 +62,7 @@ GAUGES: Final = {
     "peer_messages_dropped": "Messages to peers that were dropped because the link was down or full.",
     "sessions": "Client sessions in the replicated state.",
     "sessions_attached": "Open streams of native clients and of replicas. etcd clients are not counted.",
-    "operations_in_flight": "Unanswered write operations in sessions. A lone etcd put at the leader uses none.",
+    "operations_in_flight": "Unanswered write operations in sessions. A lone etcd put at the leader may use none.",
     "bytes_in_flight": "Payload bytes of unanswered write operations.",
     "reads_waiting": "Native reads that wait for a grant, the state or a slice. etcd clients' reads are not counted.",
     "response_bytes": "Memory reserved for responses to large reads.",
