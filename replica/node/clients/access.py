@@ -102,6 +102,8 @@ class Credentials(NamedTuple):
     peer: str
     forwarded: bool = False
     principal: Principal | None = None
+    forwarder_auth_enabled: bool | None = None
+    """That member's `AccessControl.enabled`; None if it has not said."""
 
     @classmethod
     def of_call(cls, metadata: Any, auth: CertificateFields, peer: str) -> Credentials:

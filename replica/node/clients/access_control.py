@@ -41,6 +41,8 @@ GRANTS_MAX: Final = 16_384
 
 CUT_OFF: Final = "this replica is out of contact with its cluster, so it cannot verify the client's rights"
 
+CHANGE_PENDING: Final = "authentication was enabled or disabled, and not all replicas have applied that yet"
+
 WRONG_LOGIN: Final = "the user name or the password is wrong"
 
 
@@ -78,6 +80,11 @@ class AccessControl:
         self.state: AuthState | None = None if machine is None else machine.auth
         self._auth = self.state or AuthState(MemoryStore())
         self._history: History | None = None if machine is None else machine.history
+
+    @property
+    def enabled(self) -> bool:
+        """Whether the cluster has enabled authentication, as of the applied state."""
+        return self._auth.enabled
 
     @property
     def required(self) -> bool:
@@ -143,7 +150,7 @@ class AccessControl:
         return await self.authenticate_client(Credentials(token, certificate, peer))
 
     async def authenticate_client(self, client: Credentials) -> Grant | None:
-        """See `authenticate`."""
+        """See `authenticate`. Also raises `Unavailable` while a forwarding member lags, so that the client retries."""
         with suppress(AccessDenied):
             return await self._verify(client)
         current = await self.try_catch_up()
@@ -153,6 +160,8 @@ class AccessControl:
             self.audit_log.record_denial(client.describe(), "Authenticate", str(denied))
             if not current and self._auth.changes:
                 raise Unavailable(f"{denied}, as far as this replica knows: it cannot reach a quorum") from None
+            if client.forwarder_auth_enabled not in {None, self.enabled}:
+                raise Unavailable(CHANGE_PENDING) from None
             raise
 
     async def _verify(self, client: Credentials) -> Grant | None:

@@ -30,6 +30,9 @@ DIGEST_FIELD: Final = "synod-token-digest"
 USER_FIELD: Final = "synod-user-principal"
 """Metadata of a forwarded stream: the digest of its client's token, or else its principal in hexadecimal."""
 
+AUTH_ENABLED_FIELD: Final = "synod-auth-enabled"
+"""Metadata of a forwarded stream: 1 or 0, the follower's `AccessControl.enabled`. Releases up to 0.10.0 omit it."""
+
 RESPONSE_BYTES_MAX: Final = 16 << 20
 """The largest frame that clients accept."""
 
@@ -52,7 +55,8 @@ def forwarded_credentials(call: Call) -> Credentials:
     metadata = dict(call.metadata)
     digest, user = str(metadata.get(DIGEST_FIELD, "")), str(metadata.get(USER_FIELD, ""))
     principal = Principal(Proof.TOKEN, digest) if digest else decode_principal(bytes.fromhex(user))
-    return Credentials("", "", call.peer, forwarded=True, principal=principal)
+    enabled = {"1": True, "0": False}.get(str(metadata.get(AUTH_ENABLED_FIELD)))
+    return Credentials("", "", call.peer, forwarded=True, principal=principal, forwarder_auth_enabled=enabled)
 
 
 def _name_client(grant: Grant | None) -> tuple[str, str]:
@@ -84,7 +88,8 @@ class Forwarder:
         advertised = address if addresses is None else addresses.of(leader, address)
         if hello.unreachable not in {address, advertised} or not self._peers.reaches(leader):
             return None
-        stream = ForwardedStream(call, self._peers, leader, grant, on_end)
+        identity = (_name_client(grant), (AUTH_ENABLED_FIELD, "1" if self._backend.access.enabled else "0"))
+        stream = ForwardedStream(call, self._peers, leader, identity, on_end)
         stream.addresses = addresses
         self._backend.spawn(stream.close_channel_at_end())
         return stream
@@ -94,7 +99,7 @@ class ForwardedStream:
     """The call to the leader on behalf of one client's call. Backpressure on either pauses the other."""
 
     def __init__(
-        self, client: Call, peers: Peers, leader: ReplicaId, grant: Grant | None, on_end: Callable[[], None]
+        self, client: Call, peers: Peers, leader: ReplicaId, identity: Metadata, on_end: Callable[[], None]
     ) -> None:
         self.addresses: ListenerAddresses | None = None
         """What the client's listener advertises in place of the main addresses, which the leader sends."""
@@ -105,7 +110,7 @@ class ForwardedStream:
         self._welcomed = False
         self._closed = asyncio.Event()
         self._channel = peers.channel(leader, message_bytes_max=RESPONSE_BYTES_MAX)
-        metadata = (*peers.introduction(), _name_client(grant))
+        metadata = (*peers.introduction(), *identity)
         self.call = self._channel.open(ATTACH_FORWARDED, self, metadata=metadata)
 
     async def close_channel_at_end(self) -> None:

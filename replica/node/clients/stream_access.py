@@ -55,8 +55,10 @@ class StreamAccess:
         if previous is None:
             if not self.identify(stream):
                 # Only a handshake can verify a password, so a client that has sent one must try again, not give up.
-                has_secret = stream.credentials is not None and stream.credentials.token
-                code = wire.Code.UNAVAILABLE if has_secret else wire.Code.UNAUTHENTICATED
+                # If a follower forwards the stream, only the follower knows what the client has sent.
+                client = stream.credentials
+                may_have_secret = client is not None and (client.token or client.forwarded)
+                code = wire.Code.UNAVAILABLE if may_have_secret else wire.Code.UNAUTHENTICATED
                 return code, "authentication was enabled: reconnect"
         else:
             try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -15,11 +16,14 @@ from replica.node.clients.access import hash_token
 from replica.node.clients.forwarding import ForwardedStream
 from replica.transport import LinkFault
 from replica.wire import typed as wire
+from tests.integration.node.clients.auth_support import ready, secure
 from tests.integration.node.clients.stream_forwarding_support import behind_nat, follower_address, write_tokens
 from tests.integration.node.security_support import client_tls, start
-from tests.support.nodes import RawSession, attach, eventually, nodes
+from tests.support.nodes import RawSession, attach, eventually, nodes, state_of
 
 pytestmark = pytest.mark.heavy
+
+PASSWORD = "a long password"
 
 
 def streams_at(node):
@@ -32,6 +36,26 @@ def reject_next_handshake(node):
         return wire.Code.OVERLOADED, "too many clients"
 
     node.engine.sessions.check_hello = overloaded
+
+
+def lag_behind_auth_change(cluster, follower, logins, monkeypatch):
+    """Make the follower miss the last `auth enable` or `auth disable`, until five of its streams have been refused."""
+    state, refused = state_of(follower).auth, []
+    enabled, state.enabled = state.enabled, not state.enabled
+    monkeypatch.setattr(state.logins, "get", logins.get)  # `auth disable` deletes them
+
+    async def authenticate_then_catch_up(authenticate, credentials):
+        if credentials.forwarded:
+            refused.append(credentials)
+            if len(refused) == 5:
+                state.enabled = enabled
+        return await authenticate(credentials)
+
+    for access in (node.engine.access for node in cluster.running.values()):
+        monkeypatch.setattr(
+            access, "authenticate_client", partial(authenticate_then_catch_up, access.authenticate_client)
+        )
+    return refused
 
 
 async def test_the_leader_enforces_the_token_of_a_forwarded_client(tmp_path, monkeypatch):
@@ -68,6 +92,57 @@ async def test_nothing_is_forwarded_while_only_one_end_requires_tokens(tmp_path,
         async with connect_async(address, token="app") as store:
             with pytest.raises(Unauthenticated, match="only some replicas require tokens"):
                 await store.put("other", "value")
+
+
+@pytest.mark.parametrize("change", ["enable", "disable"])
+@pytest.mark.parametrize("secret", ["password", "token", "login"])
+async def test_a_client_is_served_through_a_follower_that_lags_behind_an_auth_change(
+    tmp_path, monkeypatch, change, secret
+):
+    async with behind_nat(tmp_path) as cluster:
+        await cluster.start()
+        root_token, token = await secure(cluster, PASSWORD)
+        address, follower = await follower_address(cluster), (await cluster.followers())[0]
+        if secret == "login":
+            async with connect_async(address, user="ada", password=PASSWORD) as ada:
+                token = await ada.auth.login()
+            await eventually(lambda: state_of(follower).auth.logins, "the login")
+        logins = dict(state_of(follower).auth.logins)
+        if change == "disable":
+            async with connect_async(address, token=root_token) as root:
+                await root.auth.disable()
+            await eventually(lambda: not state_of(follower).auth.enabled, "no authentication")
+        refused = lag_behind_auth_change(cluster, follower, logins, monkeypatch)
+        credentials = {"user": "ada", "password": PASSWORD} if secret == "password" else {"token": token}
+        async with connect_async(address, timeout_s=60.0, **credentials) as store:
+            assert await store.get("app/key") is None
+        assert len(refused) >= 5
+
+
+async def test_a_token_file_at_only_the_follower_is_not_taken_for_lag(tmp_path):
+    async with behind_nat(tmp_path) as cluster:
+        await cluster.start(security__tokens=write_tokens(tmp_path / "tokens.toml"))
+        address, leader = await follower_address(cluster), await cluster.leader()
+        leader.engine.access.tokens = None
+        await ready(cluster)
+        async with connect_async(f"127.0.0.1:{leader.client_port}") as store:
+            await store.auth.add_user("ada", PASSWORD)
+        async with connect_async(address, user="ada", password=PASSWORD) as store:
+            with pytest.raises(Unauthenticated, match="only some replicas require tokens"):
+                await store.get("app/key")
+
+
+async def test_enabling_authentication_asks_a_forwarded_client_to_try_again(tmp_path):
+    async with behind_nat(tmp_path) as cluster:
+        await cluster.start()
+        address, leader = await follower_address(cluster), await cluster.leader()
+        async with await RawSession.open(address, unreachable=leader.engine.leader()[1]) as session:
+            await secure(cluster)
+            # A client that was still waiting for its welcome would take UNAUTHENTICATED as final.
+            assert (await session.ended()).code == wire.Code.UNAVAILABLE
+        async with connect_async(address) as anonymous:
+            with pytest.raises(Unauthenticated):
+                await anonymous.get("app/key")
 
 
 async def test_a_forwarded_session_survives_the_leader_and_leaves_no_stream(tmp_path):
