@@ -150,7 +150,7 @@ class AccessControl:
         return await self.authenticate_client(Credentials(token, certificate, peer))
 
     async def authenticate_client(self, client: Credentials) -> Grant | None:
-        """See `authenticate`. Also raises `Unavailable` while a forwarding member lags, so that the client retries."""
+        """See `authenticate`. A denial becomes `Unavailable` if the forwarding member disagrees about `enabled`."""
         with suppress(AccessDenied):
             return await self._verify(client)
         current = await self.try_catch_up()
@@ -174,7 +174,8 @@ class AccessControl:
         user = self._auth.users.get(name) or User(name)
         if not await self.passwords.verify(name, password, user.password_hash, client.host):
             raise AccessDenied(WRONG_LOGIN, known=False)
-        return self.grant_of(Principal(Proof.PASSWORD, name, user.password_revision))
+        # Authentication may have been disabled while the password was hashed.
+        return self.refresh(self.grant_of(Principal(Proof.PASSWORD, name, user.password_revision)))
 
     async def login(self, name: str, password: str, peer: str = "", ttl_s: float = LOGIN_TTL_S) -> str:
         """Verify a password, and return a token that is valid on every replica. Raises `AccessDenied`, `SynodError`."""

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import password_token
 from replica.client import PermissionDenied, Unauthenticated, Unavailable, connect_async
 from replica.node.clients import service
 from replica.node.clients.access import hash_token
@@ -117,6 +118,26 @@ async def test_a_client_is_served_through_a_follower_that_lags_behind_an_auth_ch
         async with connect_async(address, timeout_s=60.0, **credentials) as store:
             assert await store.get("app/key") is None
         assert len(refused) >= 5
+
+
+async def test_a_client_is_served_if_authentication_is_disabled_while_its_password_is_verified(tmp_path, monkeypatch):
+    async with behind_nat(tmp_path) as cluster:
+        await cluster.start()
+        root_token, _ = await secure(cluster, PASSWORD)
+        address, follower = await follower_address(cluster), (await cluster.followers())[0]
+        leader, verify = await cluster.leader(), follower.engine.access.passwords.verify
+
+        async def disable_then_verify(*arguments):
+            async with connect_async(address, token=root_token) as root:
+                await root.auth.disable()
+            await eventually(lambda: not state_of(follower).auth.enabled, "no authentication")
+            return await verify(*arguments)
+
+        monkeypatch.setattr(follower.engine.access.passwords, "verify", disable_then_verify)
+        secret = password_token("ada", PASSWORD)
+        async with await RawSession.open(address, secret, unreachable=leader.engine.leader()[1]) as session:
+            assert not state_of(follower).auth.enabled
+            assert await session.get(b"app/key") is None
 
 
 async def test_a_token_file_at_only_the_follower_is_not_taken_for_lag(tmp_path):
