@@ -55,8 +55,11 @@ RELEASE_0_9: Final = "81651c1432034653ae4b00bc2644bfc34feb5361"
 RELEASE_0_10: Final = "bffe35cc0d4a006fd3cad33700002245ccfd23b3"
 """Release 0.10.0, which has feature level 8 and data format 12."""
 
-PREVIOUS: Final = RELEASE_0_10
-"""The previous release. `make test-last-release` runs its tests against the current code."""
+RELEASE_0_11: Final = "507b8060e94a962178c6a1dc7f01744b3ad7c396"
+"""Release 0.11.0, which has feature level 9 and data format 13."""
+
+PREVIOUS: Final = RELEASE_0_11
+"""The last release, whose replicas, clients and documented programs work with the current code."""
 
 with_each_older_client: Final = pytest.mark.parametrize(
     "release",
