@@ -29,13 +29,14 @@ from deploy.commands.options import (
     parse_option,
     resolve_replica,
 )
+from deploy.configuration.hosts import load_hosts
 from deploy.configuration.layout import ClusterLayout
 from deploy.containers.host_setup import prepare
 from deploy.containers.image import EXTRAS, build_image, find_checkout
 from deploy.drivers import DRIVERS, DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
-from deploy.emulation.topology import available
-from deploy.local_cluster.directory import absolute_name
+from deploy.emulation.topology import available, load_topology
+from deploy.local_cluster.directory import absolute_name, cluster_errors
 from deploy.local_cluster.shaping import SHAPINGS
 from replica.consensus.interface import LEADER_REGION
 from replica.files.unfinished import is_unfinished
@@ -118,7 +119,7 @@ def up(
 ) -> None:
     """Start a cluster and wait until it is ready.
 
-    If the directory already holds a cluster, start its stopped replicas and ignore the options that describe one.
+    If the directory already holds a cluster, start its stopped replicas. Options that describe another are refused.
     A new cluster that fails to start is deleted.
     """
     if hosts:
@@ -130,7 +131,7 @@ def up(
     new = not Cluster.exists(folder)
     if not new:
         found = Cluster.open(folder)
-        _warn_of_ignored_options(folder, found.layout)
+        _require_same_settings(folder, found.layout)
     else:
         found = Cluster.create(
             folder,
@@ -180,12 +181,9 @@ def up(
 
 
 def _settings_in_effect(given: dict[str, Any], layout: ClusterLayout) -> set[str]:
-    """Return the parameters of `up` whose values the cluster has already. A hosts file is not compared."""
+    """Return the parameters of `up` whose values the cluster has already."""
     topology, base_port = given["topology"], given["base_port"]
-    same = {
-        name: given[name] == getattr(layout, name)
-        for name in ("driver", "shaping", "congestion_control", "image", "tls")
-    }
+    same = {name: given[name] == getattr(layout, name) for name in ("shaping", "congestion_control", "image", "tls")}
     same |= {name: given[name] == layout.node.get(name) for name in ("durability", "sync_mode")}
     same |= {
         "replicas": given["replicas"] == len(layout.replicas),
@@ -195,6 +193,8 @@ def _settings_in_effect(given: dict[str, Any], layout: ClusterLayout) -> set[str
         "leader_region": given["leader_region"] == layout.options.get(LEADER_REGION, ""),
         "base_port": not base_port
         or all(each.client.endswith(f":{base_port + each.replica - 1}") for each in layout.replicas),
+        "hosts": _has_hosts(layout, given["hosts"]),
+        "driver": given["driver"] == ("docker" if layout.hosts else layout.driver),
         "metrics": all(each.metrics for each in layout.replicas),
         "fault_injection": bool(layout.node.get("enable_fault_injection")),
     }
@@ -202,25 +202,35 @@ def _settings_in_effect(given: dict[str, Any], layout: ClusterLayout) -> set[str
 
 
 def _has_option(layout: ClusterLayout, text: str) -> bool:
-    """Return True if the cluster has the protocol option ``NAME=VALUE``. A malformed one is ignored, not rejected."""
+    """Return True if the cluster has the protocol option ``NAME=VALUE``. It has no malformed one."""
     with suppress(click.UsageError):
         return parse_option(text) in layout.options.items()
     return False
 
 
-def _warn_of_ignored_options(folder: Path, layout: ClusterLayout) -> None:
-    """Name the given options that describe another cluster than the one in ``folder``, and so have no effect."""
+def _has_hosts(layout: ClusterLayout, path: str | None) -> bool:
+    """Return True if the cluster runs on the hosts that a file lists."""
+    with cluster_errors():
+        return path is None or layout.hosts == load_hosts(
+            path, load_topology(layout.topology) if layout.topology else None
+        )
+
+
+def _require_same_settings(folder: Path, layout: ClusterLayout) -> None:
+    """Raise a usage error if the given options describe another cluster than the one in ``folder``."""
     context = click.get_current_context()
     honoured = {"folder", "overrides", "timeout_s", "as_json", *_settings_in_effect(context.params, layout)}
-    ignored = [
+    differing = [
         option.opts[0]
         for option in context.command.params
         if option.name not in honoured
         and context.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE
     ]
-    if ignored:
-        problem = f"ignoring {', '.join(ignored)}: the cluster in {folder} exists already, and keeps its settings"
-        click.echo(printable(f"Warning: {problem}; for a new cluster, pass another --folder"), err=True)
+    if differing:
+        raise click.UsageError(
+            f"the cluster in {folder} exists already, and differs in {', '.join(differing)}; nothing was started. "
+            "To start it as it is, leave that out. For a new cluster, pass another --folder"
+        )
 
 
 def _parse_override(text: str) -> tuple[str, float | str]:

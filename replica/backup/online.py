@@ -20,8 +20,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.client import KeyValue, RangeIterator, Store, SynodError
-from replica.client.errors import PermissionDenied, Unauthenticated, Unsupported
+from replica.client import KeyValue, RangeIterator, Store
+from replica.client.errors import Unsupported
 from replica.client.port import open_port, scheme_of
 from replica.client.status import ReplicaStatus
 from replica.client.transport.admin import AdminPort
@@ -47,7 +47,7 @@ def take_backup(
     store: Store,
     *,
     revision: int = 0,
-    quorum: bool | None = None,
+    quorum: bool = True,
     record: bool = True,
     base: BackupBase | None = None,
 ) -> BackupSummary:
@@ -57,8 +57,7 @@ def take_backup(
         destination: A file that does not exist, or a binary stream.
         store: A client. For ``file:PATH`` it must not have been used yet, because that locks the directory.
         revision: The revision of the keys; 0 for the latest. Leases, users and roles are always the latest.
-        quorum: True fails without a quorum. None then takes a backup that is marked as possibly behind, and False does
-            so without trying.
+        quorum: True fails without a quorum. False takes a backup that is marked as possibly behind.
         record: Report the backup to the replicas, as `record_backup` does, if it had a quorum.
         base: An earlier backup. If its replica can list the changes since, only those are fetched.
     """
@@ -67,18 +66,11 @@ def take_backup(
         return _back_up_file_store(destination, store, Path(port.endpoints[0].removeprefix("file:")), revision)
     if not isinstance(port, AdminPort):
         return _read_as_client(destination, store, revision, keys_only="this kind of URL gives no access to them")
-    confirmed, failure = None, None
-    try:
-        if quorum is not False:
-            confirmed = _read_revision(store)
-    except SynodError as error:
-        if quorum or revision or isinstance(error, Unauthenticated | PermissionDenied):
-            raise
-        failure = error
+    confirmed = _read_revision(store) if quorum or revision else None
     statuses = store.status(timeout_s=STATUS_TIMEOUT_S)
     members = [status for status in statuses if status.reachable and status.epoch]
     if not members:
-        raise failure or BackupError(f"no member answers ({statuses[0].problem}); for a stopped one, use --data")
+        raise BackupError(f"no member answers ({statuses[0].problem}); for a stopped one, use --data")
     if len({member.cluster for member in members}) > 1:
         raise BackupError("the endpoints belong to different clusters; no backup was made")
     members.sort(key=lambda member: (member.applied, member.leader != member.replica), reverse=True)

@@ -79,7 +79,7 @@ _no_password = click.option("--no-password", is_flag=True, help="Identify the us
 with_role_option = click.option(
     "--with-role", "roles", multiple=True, metavar="ROLE", help="Include this explicit role of the user (repeatable)."
 )
-_prefix = click.option("--prefix", is_flag=True, help="All keys that begin with KEY; '' means all keys.")
+_prefix = click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
 
 # ---------------------------------------------------------------------------------------------------------------- users
 
@@ -274,11 +274,18 @@ def delete_role(cluster: Auth, name: str) -> Report:
 @auth_command(role, "grant-permission")
 @click.argument("name")
 @click.argument("access", type=click.Choice(["read", "write", "readwrite"]))
-@click.argument("key")
+@click.argument("key", required=False)
 @click.argument("end", required=False)
 @_prefix
-def grant_permission(cluster: Auth, name: str, access: Access, **keys: Any) -> Report:
+@click.option("--all", "all_keys", is_flag=True, help="Instead of KEY: every key of the store.")
+def grant_permission(cluster: Auth, name: str, access: Access, *, all_keys: bool, **keys: Any) -> Report:
     """Give a role access to KEY, or to the keys from KEY up to but excluding END ('' for no end)."""
+    if all_keys:
+        if keys["key"] is not None or keys["prefix"]:
+            raise click.UsageError("--all excludes KEY and --prefix; nothing was granted")
+        keys = {"key": "", "end": None, "prefix": True}
+    elif not keys["key"]:  # an unset shell variable would select every key
+        raise click.UsageError("KEY is missing or empty, so nothing was granted; for every key, pass --all")
     return _report(cluster.grant_permission(name, access, **_select_keys(**keys)), f"role {name} updated")
 
 
@@ -288,7 +295,7 @@ def grant_permission(cluster: Auth, name: str, access: Access, **keys: Any) -> R
 @click.argument("end", required=False)
 @_prefix
 def revoke_permission(cluster: Auth, name: str, **keys: Any) -> Report:
-    """Remove the permission that was granted with the same KEY, END and --prefix."""
+    """Remove the permission that was granted with the same KEY, END and --prefix; for --all, give '' --prefix."""
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
 

@@ -18,7 +18,7 @@ from replica.text.plurals import counted
 from synod.cli.complete_backup import back_up_all, is_out_of_space, prune_all, scrub_option
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
-from synod.cli.local_store import require_local_store, with_local_default
+from synod.cli.local_store import require_local_store
 
 if TYPE_CHECKING:
     from replica.backup.summary import BackupBase, BackupSummary, Destination
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 @click.option(
     "--quorum/--no-quorum",
     default=None,
-    help="Fail without a quorum, or do not wait for one.  [default: wait, then go on; with --all or --keep, fail]",
+    help="Fail without a quorum, or take what the surviving replicas have.  [default: --quorum]",
 )
 @click.option(
     "--keep", type=click.IntRange(min=1), metavar="N", help="FILE is a directory: add a backup, and keep the last N."
@@ -80,8 +80,7 @@ def backup(
     """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
 
     The file is checksummed and independent of the protocol; `synod restore` creates a store from it. FILE must not
-    exist. A backup that is taken without a quorum is marked as possibly behind. Without --endpoints, --quorum or a
-    cluster on this machine, the local store is backed up.
+    exist. A backup with --no-quorum is marked as possibly behind. For the local store, pass --endpoints local:.
 
     With --all, FILE is a directory or a URL such as s3://bucket/backup, and gets a snapshot that also has the files of
     every metadata store. Only what it lacks is copied. A file that cannot be saved gives exit status 1. This is
@@ -103,11 +102,7 @@ def backup(
         raise click.UsageError("--data and --no-quorum exclude --revision, --quorum and --verify")
     if file == "-" and not verify and sys.stdout.isatty():
         raise click.UsageError("a backup is binary: redirect the standard output")
-    if not (data or verify or quorum):
-        connection = _choose_store(connection)
-    if quorum is None and (keep or complete):
-        quorum = True
-    write = partial(_write, data, connection, revision, quorum)
+    write = partial(_write, data, connection, revision, quorum is not False)
     if not complete:
         _back_up_keys(file, write, keep, verify=verify, as_json=as_json)
         return
@@ -155,13 +150,6 @@ def _check_file(file: str, keep: int | None, *, verify: bool) -> None:
             raise click.UsageError(f"{file!r} is a directory{newest}")
         advice = "see `synod restore --rehearse`" if verify else "pass --all or --keep"
         raise click.UsageError(f"{file!r} is a directory: name a file, or {advice}")
-
-
-def _choose_store(requested: dict[str, Any]) -> dict[str, Any]:
-    connection = with_local_default(requested, strict=True)
-    if connection["endpoints"] != requested["endpoints"]:
-        click.echo(f"Backing up the local store: no cluster runs at {requested['endpoints']}", err=True)
-    return connection
 
 
 def _back_up_keys(
@@ -212,7 +200,7 @@ def _write(
     data: Path | None,
     connection: dict[str, Any],
     revision: int,
-    quorum: bool | None,
+    quorum: bool,
     destination: Destination,
     *,
     record: bool = True,
@@ -223,7 +211,7 @@ def _write(
 
         return back_up_directory(destination, data)
     from replica.backup.online import take_backup
-    from replica.client import PermissionDenied
+    from replica.client import PermissionDenied, Unavailable
 
     require_local_store(connection["endpoints"])
     with open_store(**connection) as store:
@@ -233,6 +221,12 @@ def _write(
             raise PermissionDenied(
                 "a backup reads all keys, and this user or token may not; `synod md backup` saves one team's store"
             ) from None
+        except Unavailable as error:
+            error.advice = (
+                "no backup was made. To save what the surviving replicas have, which may lack acknowledged writes, "
+                "pass --no-quorum; for the local store, pass --endpoints local:"
+            )
+            raise
 
 
 def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, err: bool) -> None:

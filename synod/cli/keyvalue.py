@@ -111,29 +111,33 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
-@_key
+@click.argument("key", required=False)
 @click.option("--prefix", is_flag=True, help="Remove every key that begins with KEY.")
+@click.option("--all", "all_keys", is_flag=True, help="Instead of KEY: remove every key of the store.")
 @_if_revision
 @connection_options
-def delete(key: str, prefix: bool, if_revision: int | None, as_json: bool, **connection: Any) -> None:
-    """Remove KEY. An empty prefix selects all keys."""
+def delete(
+    *, key: str | None, prefix: bool, all_keys: bool, if_revision: int | None, as_json: bool, **connection: Any
+) -> None:
+    """Remove KEY."""
     from synod.cli.encoding import escape_bytes, from_argument, result
 
-    if prefix and if_revision is not None:
-        raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix")
-    name = from_argument(key)
+    if all_keys and (key is not None or prefix):
+        raise click.UsageError("--all excludes KEY and --prefix; nothing was removed")
+    if not (all_keys or key):  # an unset shell variable would select every key
+        raise click.UsageError("KEY is missing or empty, so nothing was removed; to remove every key, pass --all")
+    is_range = prefix or all_keys
+    if is_range and if_revision is not None:
+        raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix or --all")
+    name = from_argument(key or "")
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
-        deleted = store.delete_range(name) if prefix else store.delete(name, if_revision=if_revision)
-    if prefix and not name and deleted.count:  # often an unset shell variable
-        click.echo(
-            "warning: the prefix was empty, so all keys were removed; if that was a mistake, save them before the "
-            f"next compaction: synod backup FILE --revision {deleted.revision - 1}",
-            err=True,
-        )
+        deleted = store.delete_range(name) if is_range else store.delete(name, if_revision=if_revision)
     if as_json:
         click.echo(json.dumps(result(deleted)))
     elif deleted.count:
         click.echo(f"removed {deleted.count}")
+    elif all_keys:
+        click.echo("the store has no keys", err=True)
     else:
         click.echo(f"no key {'that begins with ' if prefix else ''}{escape_bytes(name)}", err=True)
     if not deleted.count:

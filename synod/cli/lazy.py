@@ -19,6 +19,7 @@ import click
 from replica import extras
 from replica.plugins import entry_points
 from replica.text.output import printable, printable_message
+from synod.cli.empty_values import refuse_empty_values
 from synod.cli.summaries import SummaryGroup
 
 DEBUG_VARIABLE = "SYNOD_DEBUG"
@@ -89,7 +90,7 @@ class LazyGroup(SummaryGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Resolve a command as click does, but list the valid names if it is unknown."""
+        """Resolve a command as click does, but list the valid names if it is unknown, and refuse empty values."""
         if ctx.resilient_parsing:  # shell completion, which must not print errors
             try:
                 return super().resolve_command(ctx, args)
@@ -98,7 +99,10 @@ class LazyGroup(SummaryGroup):
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-"):
             ctx.fail(f"no such command {args[0]!r}; there are: {', '.join(names)}")
-        return super().resolve_command(ctx, args)
+        name, command, words = super().resolve_command(ctx, args)
+        if name is not None and command is not None:
+            refuse_empty_values(ctx, name, command, words)
+        return name, command, words
 
     def summary(self, ctx: click.Context, name: str) -> str | None:
         """Return a command's summary, or the reason why it cannot be imported."""

@@ -153,7 +153,12 @@ def _operation(operation: Operation) -> kv.Simple:
             return kv.Delete(_bytes(key), if_revision, previous)
         case Add(key, delta):
             return kv.Add(_bytes(key), delta)
-        case DeleteRange():
+        case DeleteRange(prefix, first, last):
+            if any(bound is not None and not _bytes(bound) for bound in (prefix, first, last)):
+                raise ValueError(
+                    "delete_range has an empty prefix or bound, as an unset shell variable would leave it. For an open "
+                    'end, omit that bound; for every key, give "first": "\\u0000"'
+                )
             return kv.DeleteRange(*_interval(operation))
         case Range():
             return kv.Range(*_interval(operation), operation.limit, operation.reverse, operation.keys_only)

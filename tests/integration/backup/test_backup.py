@@ -120,9 +120,9 @@ async def test_only_a_backup_with_a_quorum_is_unmarked_and_counts_as_the_last_on
         recorded = cluster.running[1].engine.metrics.gauges["backup_timestamp_seconds"]
         assert recorded > 0
         alone = ("--endpoints", url_of(cluster), "--timeout", 0.1)
-        await synod("backup", tmp_path / "b", *alone, "--quorum", status=5)
+        assert "pass --no-quorum" in (await synod("backup", tmp_path / "b", *alone, status=5)).stderr
         await synod("backup", tmp_path / "scheduled", *alone, "--keep", 1, status=5)
-        assert "replica 1 without a quorum" in (await synod("backup", tmp_path / "b", *alone)).stderr
+        assert "replica 1 without a quorum" in (await synod("backup", tmp_path / "b", *alone, "--no-quorum")).stderr
         assert "possibly behind" in (await synod("backup", tmp_path / "b", "--verify")).stderr
         assert cluster.running[1].disk.storage.directory.backup_time == recorded
         assert "in use" in (await synod("backup", tmp_path / "c", "--data", tmp_path / "replica-1", status=1)).stderr
@@ -238,8 +238,8 @@ async def test_a_survivor_gives_its_users_to_an_administrator_only(tmp_path):
                 await store.auth.enable()
         await cluster.converge()
         await cluster.stop(2, 3)
-        backup = ("backup", tmp_path / "backup", "--endpoints", url_of(cluster), "--timeout", 0.1)
-        await synod(*backup, "--no-quorum", status=1)
+        backup = ("backup", tmp_path / "backup", "--endpoints", url_of(cluster), "--no-quorum")
+        await synod(*backup, status=1)
         await synod(*backup, f"--token={tokens['write']}", status=1)
         assert "possibly behind" in (await synod(*backup, f"--token={tokens['admin']}")).stderr
     with BackupReader(tmp_path / "backup") as reader:

@@ -159,7 +159,7 @@ async def test_the_keys_are_removed_however_the_benchmark_ends(tmp_path, endpoin
         (("--reuse", "x"), "--reuse needs --endpoints"),
         (("--endpoints", "127.0.0.1:1", "--reuse", "../x"), "letters, digits"),
         (("--endpoints", "https://127.0.0.1:1"), "--tls-authority"),
-        (("--endpoints", ""), "HOST:PORT"),
+        (("--endpoints", ""), "it is empty"),
     ],
 )
 def test_options_that_do_not_fit_are_refused(arguments, said):

@@ -33,8 +33,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     assert [row["running"] for row in json.loads(status.output)].count(False) == 1
     assert done("get", "--endpoints", endpoints, "--timeout", "60", "message").strip() == "hello"
 
-    ignoring = done("cluster", "up", "--folder", folder, "--replicas", "5", "--tls", "--timeout", "60")
-    assert "Warning: ignoring --replicas, --tls: the cluster in" in ignoring
+    done("cluster", "up", "--folder", folder, "--replicas", "3", "--timeout", "60")
     wait_until(lambda: synod("cluster", "status", "--folder", folder).exit_code == 0, "all replicas are ready")
     done("cluster", "restart", "--folder", folder, "leader")
 
@@ -47,7 +46,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     assert "used before" in again.output
 
     done("cluster", "down", "--folder", folder)
-    assert "ignoring" not in done("cluster", "up", "--folder", folder)
+    done("cluster", "up", "--folder", folder)
     with connect(",".join(Cluster.open(folder).endpoints)) as store:
         item = store.get("message")
         assert item is not None

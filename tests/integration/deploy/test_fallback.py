@@ -16,8 +16,6 @@ from synod.cli.connection import DEFAULT_ENDPOINTS
 pytestmark = pytest.mark.heavy
 
 STRICT = [
-    "backup file",
-    "backup directory --keep 2",
     "md backup directory",
     "md restore saved",
     "md export file",
@@ -71,16 +69,15 @@ def test_only_harmless_commands_fall_back_beside_a_failed_cluster(store_of):
     assert {command: store_of(command) for command in STRICT} == dict.fromkeys(STRICT, "local:")
 
 
-def test_a_quorum_is_never_that_of_the_local_store(store_of):
-    assert store_of("backup file") == "local:"
-    assert store_of("backup file --quorum") == DEFAULT_ENDPOINTS
+def test_a_backup_never_takes_the_local_store_unasked(store_of):
+    assert store_of("backup file") == store_of("backup directory --all") == DEFAULT_ENDPOINTS
 
 
 @pytest.mark.parametrize("layout", ['{"replicas": [{"process": 0}, {"process": 4711}]}', '{"repl', "[]"])
 def test_the_crash_of_an_earlier_release_or_a_damaged_layout_counts_as_a_failure(store_of, monkeypatch, layout):
     monkeypatch.setenv("SYNOD_CLUSTER", "elsewhere")
     write_layout("elsewhere", layout)
-    assert store_of("backup file") == DEFAULT_ENDPOINTS
+    assert store_of("md gc") == DEFAULT_ENDPOINTS
 
 
 def test_a_cluster_is_in_service_until_it_is_brought_down(tmp_path):

@@ -216,7 +216,7 @@ def test_the_local_store_is_backed_up_defragmented_and_restored():
     try:
         with connect("local:", timeout_s=60) as store:
             store.put("key", "kept")
-            assert "the local store" in synod("backup local.backup --timeout 60").stderr
+            synod("backup local.backup --timeout 60 --endpoints local:")
             store.put("key", "lost")
         assert "MiB freed" in synod("defrag").stdout
         assert "--replace" in synod("restore local.backup", 1).stderr

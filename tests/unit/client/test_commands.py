@@ -20,7 +20,7 @@ def synod(served):
     def run(*arguments: str, stdin: Any = None) -> Result:
         return runner.invoke(main, arguments, input=stdin, env={"SYNOD_ENDPOINTS": ",".join(served.endpoints)})
 
-    run("delete", "--prefix", "")
+    run("delete", "--all")
     return run
 
 
@@ -169,6 +169,8 @@ def test_a_transaction_from_a_file_may_demand_that_a_range_is_unchanged(synod, t
         '{"then": [{"do": "putt", "key": "a", "value": "1"}]}',
         '{"then": [{"do": "put", "key": "a", "value": "1", "if_revison": 3}]}',
         '{"then": [{"do": "delete_range"}]}',
+        '{"then": [{"do": "delete_range", "prefix": ""}]}',
+        '{"then": [{"do": "delete_range", "first": "a", "last": ""}]}',
         '{"if": [{"check": "compare", "key": "a", "target": "value", "operand": 1}], "then": []}',
     ],
 )
@@ -275,16 +277,12 @@ def test_a_document_is_read_in_any_common_encoding(synod, tmp_path):
     assert "save it as UTF-8" in result.stderr
 
 
-@pytest.mark.heavy
-def test_deleting_all_keys_says_how_to_save_them(synod, tmp_path):
-    store = ("--endpoints", f"file:{tmp_path / 'store'}")
-    for key in ("a", "b", "c"):
-        synod("put", key, "x", *store)
-    assert synod("delete", "--prefix", "a", *store).stderr == ""
-    result = synod("delete", "--prefix", "", *store)
-    assert (result.exit_code, result.stdout) == (0, "removed 2\n")
-    advice = result.stderr.partition(": synod ")[2].replace("FILE", str(tmp_path / "rescue.backup"))
-    assert "2 keys" in synod(*advice.split(), *store).stdout
+def test_only_all_deletes_every_key(synod):
+    for key in ("a", "b"):
+        synod("put", key, "x")
+    for arguments in (["", "--prefix"], ["--prefix"], [], ["a", "--all"], ["--all", "--if-revision=1"]):
+        assert synod("delete", *arguments).exit_code == 2
+    assert synod("delete", "--all").stdout == "removed 2\n"
 
 
 def test_top_takes_its_endpoints_from_a_file(synod, served, tmp_path):

@@ -342,6 +342,8 @@ async def test_the_commands_secure_a_cluster_and_a_token_file_is_the_way_back_in
             "role grant-permission app readwrite app/ --prefix",
             "role grant-permission app read m ''",
             "role grant-permission app write k",
+            "role grant-permission app read --all",
+            "role revoke-permission app '' --prefix",
             "role revoke-permission app k",
             "user add ada --no-password",
             "user grant-role ada app",

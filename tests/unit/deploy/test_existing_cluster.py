@@ -1,4 +1,4 @@
-"""Tests of what ``synod cluster up`` says about its options if the cluster exists already."""
+"""Tests of what ``synod cluster up`` does with its options if the cluster exists already."""
 
 import pytest
 from click.testing import CliRunner
@@ -10,7 +10,7 @@ CREATED = "--replicas 5 --protocol raft --option batch_max=2 --base-port 17001 -
 
 
 @pytest.mark.parametrize(
-    ("created", "repeated", "ignored"),
+    ("created", "repeated", "differing"),
     [
         (CREATED, CREATED, ""),
         ("--topology wan3 --leader-region ohio --tls", "--topology wan3 --leader-region ohio --tls", ""),
@@ -23,10 +23,11 @@ CREATED = "--replicas 5 --protocol raft --option batch_max=2 --base-port 17001 -
         ("", "--topology wan3 --metrics --fault-injection", "--topology, --metrics, --fault-injection"),
     ],
 )
-def test_only_options_that_differ_from_the_cluster_are_warned_of(tmp_path, monkeypatch, created, repeated, ignored):
-    monkeypatch.setattr(Cluster, "up", lambda *_, **__: None)
+def test_options_that_differ_from_the_cluster_are_refused(tmp_path, monkeypatch, created, repeated, differing):
+    starts = []
+    monkeypatch.setattr(Cluster, "up", lambda *_, **__: starts.append(True))
     monkeypatch.setattr(Cluster, "leader", lambda _: 1)
     for options in (created, repeated):
         result = CliRunner().invoke(main, ["cluster", "up", "--folder", str(tmp_path), "--json", *options.split()])
-        assert result.exit_code == 0, result.output
-    assert f"ignoring {ignored}:" in result.stderr if ignored else "ignoring" not in result.stderr
+    assert (result.exit_code, len(starts)) == ((2, 1) if differing else (0, 2)), result.output
+    assert not differing or f"differs in {differing};" in result.stderr
