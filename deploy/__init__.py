@@ -4,16 +4,8 @@ A `Cluster` is a directory that describes a set of replicas. A *deployment drive
 pauses them in one kind of environment. This package may import `replica` and `synod`, but never `bench`.
 """
 
-from typing import TYPE_CHECKING
-
-import replica.aliases  # the import hooks must be in place before any module of this package loads
-from deploy._compat import MOVED
+import replica  # noqa: F401 - its import hooks must be in place before any module of this package loads
 from deploy.cluster import Cluster, ClusterError
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
 
 __all__ = ["Cluster", "ClusterError", "ClusterLayout", "ReplicaLayout"]
-
-if not TYPE_CHECKING:  # a type checker would accept every misspelled name
-
-    def __getattr__(name: str) -> object:
-        return replica.aliases.import_moved(__name__, name, MOVED)

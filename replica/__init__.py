@@ -7,8 +7,7 @@ built on it.
 
 import sys
 
-from replica import aliases
-from replica.aliases import AliasFinder
+from replica.user_directories import UserDirectoryFinder
 
 __version__ = "0.11.0.dev0"
 
@@ -16,11 +15,4 @@ if sys.flags.optimize:
     from replica import unoptimized
 
     sys.meta_path.insert(0, unoptimized.UnoptimizedFinder("synod", "replica", "bench", "deploy"))
-sys.meta_path.insert(0, AliasFinder())
-
-TYPE_CHECKING = False  # importing `typing` would take longer than all the rest
-
-if not TYPE_CHECKING:  # a type checker would accept every misspelled name
-
-    def __getattr__(name: str) -> object:
-        return aliases.import_moved(__name__, name)
+sys.meta_path.append(UserDirectoryFinder())

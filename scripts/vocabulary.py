@@ -51,7 +51,6 @@ DISCOURAGED = re.compile(r"\b(?:" + "|".join(f"({pattern})" for pattern in REPLA
 PHRASES = re.compile("|".join(pattern for pattern in REPLACEMENTS if " " in pattern))
 SKIPPED = (
     "scripts/vocabulary.*",
-    "*/_compat.py",
     "replica/wire/*/*",
     "tests/formats/*.json",
     "tests/golden/*.json",

@@ -18,7 +18,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING  # a constant of our own would be quicker, but Jedi would believe it
 
 try:
-    from replica import __version__, aliases  # noqa: F401 - an application's own `replica` may have a version too
+    from replica import __version__, user_directories  # noqa: F401 - a user's own `replica` may have a version too
 except ImportError as error:
     raise ImportError(
         f"Synod needs its package `replica`, but {error.path or 'another module of that name'} hides it: rename that"

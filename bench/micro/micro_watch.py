@@ -118,7 +118,7 @@ class BackgroundLoad:
 
     def __init__(self, *arguments: str) -> None:
         self._process = subprocess.Popen(
-            python_command("-m", "bench.micro_watch", *arguments),
+            python_command("-m", "bench.micro.micro_watch", *arguments),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self._read_line()

@@ -73,7 +73,7 @@ class Side:
     def _synod(self, *arguments: str) -> None:
         environment = {**os.environ, "PYTHONPATH": str(self._tree)}
         subprocess.run(
-            python_command("-m", "replica.cli", *arguments, cwd=self._scratch),  # the path that every release has
+            python_command("-m", "synod.cli", *arguments, cwd=self._scratch),
             cwd=self._scratch,
             env=environment,
             check=True,

@@ -20,7 +20,6 @@ The intervals of ratios pair the consecutive runs within each repetition, and ar
 repetitions, `bench.results.blocks` estimates the noise within a run.
 """
 
-from bench.results._compat import Folder, read_folder
 from bench.results.directory import (
     HISTORIES,
     LOGS,
@@ -126,8 +125,6 @@ __all__ = [
     "Stage",
     "Summary",
     # names of earlier releases
-    "Folder",
-    "read_folder",
     # statistics
     "CONFIDENCE",
     "LATENCY_US_MAX",

@@ -209,7 +209,7 @@ class Shaper:
 
         async def there(region: str, replicas: Sequence[ReplicaLayout]) -> None:
             url, requested = self.endpoints(region), [replica.client for replica in replicas]
-            command = self._cluster.python_in(region, ["-m", "bench.networks", url, *requested], {})
+            command = self._cluster.python_in(region, ["-m", "bench.runs.networks", url, *requested], {})
             message = msgspec.json.decode(await _command_output(command), type=dict[str, list[float]])
             for replica in replicas:
                 result.setdefault((region, replica.region), []).extend(message[replica.client])

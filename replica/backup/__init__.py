@@ -9,12 +9,3 @@
 
 `replica.storage.snapshots.backup` is the file format. `synod.complete_backup` adds the files of the metadata stores.
 """
-
-from typing import TYPE_CHECKING
-
-from replica import aliases
-
-if not TYPE_CHECKING:  # a type checker would accept every misspelled name
-
-    def __getattr__(name: str) -> object:
-        return aliases.import_moved(__name__, name)

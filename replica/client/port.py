@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.client._compat import Attachment, AttachmentLost, DirectAttachment  # noqa: F401 - released names
 from replica.client.errors import InvalidArgument
 from replica.client.transport.interface import (
     CallbackStream,

@@ -502,10 +502,6 @@ class RejectRequest(msgspec.Struct, frozen=True):
     hint: ReplicaId | None = None
 
 
-RejectRead = RejectRequest
-"""The name of `RejectRequest` in earlier releases."""
-
-
 class Sealed(msgspec.Struct, frozen=True):
     """The end of the epoch: the seal is decided at `frontier`, and `configuration` follows.
 

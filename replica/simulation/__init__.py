@@ -5,7 +5,6 @@ This package is public API for protocol authors. It may import `replica.consensu
 never imports the node, the transport, the client, asyncio, lmdb or grpc.
 """
 
-from replica.simulation._compat import Witness
 from replica.simulation.controls import Controls
 from replica.simulation.faults.scenarios import Fault
 from replica.simulation.invariants.base import InvariantChecker
@@ -26,5 +25,4 @@ __all__ = [
     "Controls",
     "InvariantChecker",
     "Simulation",
-    "Witness",
 ]

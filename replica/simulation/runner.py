@@ -20,7 +20,6 @@ import msgspec
 
 from replica.consensus.interface import ConfigurationError, Options, ProtocolSpec
 from replica.kv import operations as kv
-from replica.simulation._compat import COUNTER_ALIASES, ROLLBACK_CHECK
 from replica.simulation.cluster import Cluster
 from replica.simulation.controls import Controls
 from replica.simulation.environment.timeline import Failure, Timeline
@@ -40,6 +39,7 @@ from replica.simulation.search.requests import parse_operation
 from replica.simulation.search.runner import ScheduleSearch
 from replica.simulation.search.schedule import Schedule
 from replica.simulation.server.host import Host
+from replica.simulation.server.rollback_check import ROLLBACK_CHECK
 from replica.simulation.slow_links import SLOW_LINKS_CHECK, SlowLinks
 from replica.simulation.violation import Violation, check_of
 from replica.simulation.workload.client import TIMEOUT_FACTOR_PARTITIONED
@@ -349,9 +349,6 @@ class Simulation(Cluster):
         for host in self.hosts.values():
             if host.process is not None:
                 host.process.collect_counters()
-        counters = world.counters | {
-            old: world.counters[new] for new, old in COUNTER_ALIASES.items() if new in world.counters
-        }
         lasting = (LASTING_FAULTS_CHECK,) if self.plan.lasting_faults else ()
         slow = (SLOW_LINKS_CHECK,) if self.plan.slow_links else ()
         checker = self.witness
@@ -371,7 +368,7 @@ class Simulation(Cluster):
             undecided=oracle.undecided,
             faults=self.faults.count,
             recovery_units=recovery,
-            counters=dict(sorted(counters.items())),
+            counters=dict(sorted(world.counters.items())),
             checks=(*CHECKED_ALWAYS, *lasting, *slow, *oracle.checks, *invariants),
             skipped=() if checker.checks else MultiPaxosChecker.checks,
             unchecked=unchecked,

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from replica.consensus.interface import Capabilities
-from replica.simulation._compat import COUNTER_ALIASES
 from replica.simulation.faults.switches import SWITCHABLE
 from replica.simulation.invariants.coverage import NOT_EVALUATED
 from replica.simulation.plan import FaultProfile
@@ -105,10 +104,6 @@ PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
 """By protocol, the code paths that its safety depends on and that runs with crashes and partitions must cover. Most are
 the protocol's own `Status.counters`, prefixed with its name.
 """
-
-
-RESTS_ON = PROTOCOL_COVERAGE
-"""The released name of `PROTOCOL_COVERAGE`."""
 
 
 def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, protocol: str = "") -> tuple[str, ...]:
@@ -272,7 +267,6 @@ class Survey:
             lines.append(f"not checked, because {reason}: {names}")
         if self.unrecognized:
             lines.append(f"messages that the built-in invariants do not cover: {', '.join(sorted(self.unrecognized))}")
-        counters = {name: number for name, number in self.counters.items() if name not in COUNTER_ALIASES.values()}
-        width = max(map(len, counters), default=0)
-        lines += [f"  {name:<{width}}  {number}" for name, number in sorted(counters.items())]
+        width = max(map(len, self.counters), default=0)
+        lines += [f"  {name:<{width}}  {number}" for name, number in sorted(self.counters.items())]
         return lines

@@ -6,7 +6,6 @@
 
 from replica.peering.handshake import RefusalCode, Refuse
 
-from ._compat import Learning, LessonSource, PeerGreeting
 from .channels import PLAIN, Security, bind, check_address, create_server, open_channel
 from .errors import (
     AddressUnavailable,
@@ -60,5 +59,4 @@ __all__ = [
     "TransportError", "AddressUnavailable", "MessageTooLarge", "SnapshotError", "SnapshotRefused",
     "SnapshotInterrupted", "Unanswered",
     # names of earlier releases
-    "Learning", "LessonSource", "PeerGreeting",
-]  # fmt: skip
+    ]  # fmt: skip

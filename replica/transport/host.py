@@ -7,7 +7,7 @@ must return quickly without blocking.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -315,26 +315,6 @@ class TransportHost(Protocol):
 
     async def asked(self, peer: ReplicaId, disk: str, question: bytes, /) -> bytes:
         """Authorize and answer a peer's request outside the protocol, or raise `Unanswered`."""
-
-    if not TYPE_CHECKING:  # names of earlier releases, which a host need not have
-
-        async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
-            """Call `check_handshake`."""
-            return await self.check_handshake(handshake)
-
-        async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
-            """Call `open_catch_up`."""
-            return await self.open_catch_up(query)
-
-
-def handshake_callback(host: TransportHost) -> Callable[[PeerHandshake], Awaitable[Verdict]]:
-    """Return the host's `check_handshake`, which may have the name of earlier releases."""
-    return getattr(host, "greeted", None) or host.check_handshake
-
-
-def catch_up_callback(host: TransportHost) -> Callable[[SnapshotQuery], Awaitable[CatchUpSource]]:
-    """Return the host's `open_catch_up`, which may have the name of earlier releases."""
-    return getattr(host, "open_lesson", None) or host.open_catch_up
 
 
 CONNECTION_FIRST: Final = 1

@@ -51,7 +51,6 @@ from .host import (
     PeerEnteredEpoch,
     PeerHandshake,
     TransportHost,
-    handshake_callback,
     outdated_reason,
 )
 from .links import report_failure
@@ -283,7 +282,7 @@ class Inbound:
         if refusal is not None:
             return refusal
         # Only the host knows the disk's history, so it decides whether a different start is a later one.
-        verdict = await handshake_callback(self._host)(handshake)
+        verdict = await self._host.check_handshake(handshake)
         while self._fault_towards(handshake.replica).blocked:
             # The return path is blocked, so no connection is established, as on a real network.
             await self._unblocked.wait()

@@ -44,7 +44,6 @@ from .host import (
     SnapshotSource,
     SnapshotUnserved,
     TransportHost,
-    catch_up_callback,
 )
 
 _LOG = logging.getLogger(__name__)
@@ -126,7 +125,7 @@ class SnapshotServer:
         query = await self._query(first.request, context)
         self._streams += 1
         try:
-            source = await catch_up_callback(self._host)(query)
+            source = await self._host.open_catch_up(query)
         except BaseException as error:
             self._streams -= 1
             if isinstance(error, SnapshotUnserved):

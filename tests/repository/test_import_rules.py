@@ -161,7 +161,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
 
 
 def test_the_modules_that_applications_import_name_only_the_client_and_what_is_built_on_it():
-    allowed = ("replica.__version__", "replica.aliases", "replica.client", "synod.")
+    allowed = ("replica.__version__", "replica.user_directories", "replica.client", "synod.")
     for path in sorted((ROOT / "synod").glob("*.py")):
         for _, module in imports_of(path.read_text(encoding="utf-8")):
             assert module in sys.stdlib_module_names or module.startswith(allowed), path

@@ -28,9 +28,8 @@ def test_its_own_modules_import_and_ours_win_a_clash(run_in_project):
         "bench/speed.py": "from .suites_of_mine.small import SIZE",
         "bench/suites_of_mine/small.py": "SIZE = 3",
         "bench/output.py": "raise SystemExit('a current module was replaced')",
-        "bench/micro_log.py": "raise SystemExit('an old path was replaced')",
         "deploy/serve.py": "PORT = 8000",
-        "main.py": "import bench.output, bench.micro_log; from bench import speed; from deploy import serve\n"
+        "main.py": "import bench.output; from bench import speed; from deploy import serve\n"
         "print(speed.SIZE, serve.PORT)",
     }
     assert run_in_project(files, "main.py") == "3 8000"

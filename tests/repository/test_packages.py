@@ -49,7 +49,7 @@ def test_the_simulator_finds_the_protocol_and_lists_its_checks(environment):
 def test_the_throughput_benchmark_measures_the_protocol(environment, tmp_path):
     output = run(
         environment,
-        *("bench.throughput", "--protocol", "partitioned", "--no-pipeline", "--in-flight", "8"),
+        *("bench.micro.throughput", "--protocol", "partitioned", "--no-pipeline", "--in-flight", "8"),
         *("--repetitions", "1", "--seconds", "0.5", "--folder", str(tmp_path)),
     )
     row = output.splitlines()[-1].split()

@@ -274,32 +274,6 @@ def test_modules_named_in_the_manual_can_be_imported(released):
         importlib.import_module(module)
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize(
-    "path",
-    sorted(path for root in PUBLIC["PACKAGES"] for path in (ROOT / root).rglob("_compat.py")),
-    ids=lambda path: path.parent.name,
-)
-def test_an_old_module_path_is_the_new_module_itself(path):
-    compat = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
-    for old, new in getattr(compat, "MOVED", {}).items():
-        assert importlib.import_module(old) is importlib.import_module(new)
-        assert importlib.import_module(new).__spec__.name == new
-    for old, names in getattr(compat, "RENAMED", {}).items():
-        assert [name for name in names if not hasattr(importlib.import_module(old), name)] == []
-
-
-def test_a_module_under_a_moved_package_is_not_loaded_twice():
-    old = importlib.import_module("replica.consensus.succession.messages")
-    assert old is importlib.import_module("replica.consensus.handover.messages")
-
-
-@pytest.mark.parametrize("module", ["replica.missing", "replica.kv.missing", "replica.kv.objects.missing"])
-def test_a_module_that_never_existed_is_not_found(module):
-    with pytest.raises(ModuleNotFoundError, match=module):
-        importlib.import_module(module)
-
-
 def test_the_manual_has_the_current_release_level_and_format():
     upgrade, storage = (
         (ROOT / "docs" / page).read_text("utf-8") for page in ("how-to/upgrade.md", "internals/storage.md")

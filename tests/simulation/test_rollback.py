@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from replica.consensus.registry import find_protocol
 from replica.simulation import FaultProfile, Simulation, plan_of, run
-from replica.simulation._compat import ROLLBACK_CHECK
 from replica.simulation.faults.disk_rollback import DiskRollback
 from replica.simulation.faults.scenarios import SAME, Fault
+from replica.simulation.server.rollback_check import ROLLBACK_CHECK
 from replica.simulation.violation import Violation
 
 pytestmark = pytest.mark.heavy

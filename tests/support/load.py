@@ -19,7 +19,7 @@ LINE_TIMEOUT_S = 60.0
 
 
 class IncrementClient:
-    """Runs ``python -m bench.increments`` and follows its output."""
+    """Runs ``python -m bench.load.increments`` and follows its output."""
 
     def __init__(
         self, cluster: Cluster, name: str, *, in_flight: int, timeout_s: float = 60.0, sources: Path | None = None
@@ -31,7 +31,7 @@ class IncrementClient:
         self._condition = threading.Condition()
         self._process = subprocess.Popen(
             [
-                *(sys.executable, "-m", "bench.increments", "--client", name),
+                *(sys.executable, "-m", "bench.load.increments", "--client", name),
                 *("--endpoints", ",".join(cluster.endpoints)),
                 *("--in-flight", str(in_flight), "--timeout", str(timeout_s)),
             ],

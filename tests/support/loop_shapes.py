@@ -14,7 +14,7 @@ from typing import NamedTuple
 from click.testing import CliRunner
 
 import synod
-from replica.cli.md.group import md as md_command  # earlier releases run this file too
+from synod.cli.md.group import md as md_command
 
 LOSSES = (0.9, 0.7, 0.2, 0.5, 0.6, 0.8)
 RETENTION = {"keep": 1, "keep_best": {"val": "min"}}

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 # Earlier releases run this file too, so it keeps the old paths.
 from replica.client import Conflict, Indefinite, NotCommitted, Unavailable, connect
-from replica.metadata import AliasMoved, AlreadyExists, Metadata, MetadataError
+from synod.metadata import AliasMoved, AlreadyExists, Metadata, MetadataError
 
 NAMES = 12
 """The number of names that all writers contend for."""

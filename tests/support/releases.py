@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import subprocess
 import sys
 import tarfile
@@ -22,7 +21,6 @@ from typing import Final
 
 import pytest
 
-from replica._compat import MOVED
 from tests.support.marks import first_and_last
 
 RELEASED: Final = "eaaf47aa85c2e9c438fb01f4c3105fc2491a242e"
@@ -87,11 +85,6 @@ os.posix_spawn = portable_spawn
 runpy.run_module("replica.cli", run_name="__main__")
 """
 """Runs ``synod``. The first release spawns replicas with ``setsid``, which some builds of Python lack."""
-
-
-def with_current_paths(text: str) -> str:
-    """Return ``text`` with today's paths of the packages and modules that have left the top level of `replica`."""
-    return re.sub(rf"\b(?:{'|'.join(map(re.escape, MOVED))})\b", lambda old: MOVED[old[0]], text)
 
 
 def extract_commit(directory: Path, commit: str, *paths: str) -> None:

@@ -18,6 +18,4 @@ therefore leave the epoch with the same state, and the next epoch may partition 
 
 from .protocol import PartitionedLogs, key_of
 
-ManyLogs = PartitionedLogs  # its name in earlier releases
-
-__all__ = ["ManyLogs", "PartitionedLogs", "key_of"]
+__all__ = ["PartitionedLogs", "key_of"]

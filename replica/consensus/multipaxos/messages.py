@@ -189,8 +189,6 @@ AnyMessage: TypeAlias = (
 
 MESSAGES: Final[tuple[type[Message], ...]] = get_args(AnyMessage)
 
-Poll, PollAnswer, TakeOver, Refused = PreVote, PreVoteReply, TimeoutNow, Nack  # names in earlier releases
-
 
 # ---------------------------------------------------------------------------------------------------------- records
 

@@ -36,8 +36,7 @@ its log, so with `f_z = 0` no region may be down during a change.
 every snapshot; once they total 16 MiB, keys that have never moved stay where they are.
 """
 
-from ._compat import Placed
 from .options import PlacementOptions
 from .protocol import RegionalLogs
 
-__all__ = ["Placed", "RegionalLogs", "PlacementOptions"]
+__all__ = ["RegionalLogs", "PlacementOptions"]

@@ -182,8 +182,6 @@ MESSAGES: Final = (
     ReadIndexReply,
 )
 
-Poll, PollAnswer, TakeOver, Refused = PreVote, PreVoteReply, TimeoutNow, StaleTerm  # names in earlier releases
-
 
 # ------------------------------------------------------------------------------------------------------------- records
 

@@ -10,7 +10,6 @@ Sessions are stored with the keys (`replica.kv.objects.record`), so an object th
 exactly-once state.
 """
 
-from ._compat import Abilities, Part, cut
 from .batch_split import BatchPart, split_batch
 from .machine import ObjectDigest, ObjectMachine, object_digest_of
 from .record import SESSIONS_PER_KEY_MAX
@@ -19,16 +18,13 @@ from .supported_operations import SupportedOperations
 
 __all__ = [
     "SESSIONS_PER_KEY_MAX",
-    "Abilities",
     "AtomicRegisters",
     "BatchPart",
     "ObjectDigest",
     "ObjectMachine",
-    "Part",
     "PlainRegisters",
     "RegisterMachine",
     "SupportedOperations",
-    "cut",
     "object_digest_of",
     "split_batch",
 ]

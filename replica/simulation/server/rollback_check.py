@@ -13,11 +13,13 @@ import msgspec
 from replica.consensus.interface import ReplicaId
 from replica.driver.manifest import META_TABLE
 from replica.peering.handshake import RefusalCode, Refuse
-from replica.simulation._compat import ROLLBACK_CHECK
 from replica.simulation.environment.disk import Disk
 from replica.simulation.violation import Violation
 from replica.storage.log.records import PeerDisk, peer_key
 from replica.storage.rollback import DiskHistory, RollbackVerdict, Start, check_rollback
+
+ROLLBACK_CHECK: Final = "a disk that went back is recognised"
+"""The name of this check in `Report.checks` and `Specimen.caught_by`."""
 
 _DECODE = msgspec.msgpack.Decoder(PeerDisk).decode
 

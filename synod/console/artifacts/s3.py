@@ -37,7 +37,7 @@ SWEEP_INTERVAL_S: Final = 3600
 
 _BAD_PARTS: Final = frozenset({"EntityTooSmall", "InvalidPart", "InvalidPartOrder"})
 
-_LOG: Final = logging.getLogger("replica.console.artifacts.s3")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class S3Transfers:

@@ -14,7 +14,7 @@ from replica.client.errors import InvalidArgument
 
 KEY_CHARACTERS_MIN: Final = 32
 
-_LOG: Final = logging.getLogger("replica.console.auth.cookie_keys")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class KeyFile:

@@ -28,7 +28,7 @@ from synod.metadata.storage.database import token_name, user_name
 
 T = TypeVar("T")
 
-_LOG: Final = logging.getLogger("replica.console.auth.rights")
+_LOG: Final = logging.getLogger(__name__)
 
 _REQUEST_RIGHTS: Final[ContextVar[asyncio.Task[Rights] | None]] = ContextVar("request_rights")
 

@@ -35,7 +35,7 @@ SHARED_LIFETIME_S: Final = 12 * 3600
 _OWN_LOGIN: Final = "login."
 """Begins the id of a session that owns its login. Consoles of release 0.5 could not read a cookie with a new field."""
 
-_LOG: Final = logging.getLogger("replica.console.auth.sessions")
+_LOG: Final = logging.getLogger(__name__)
 _contents: Final = msgspec.msgpack.Decoder(tuple[str, str])
 
 

@@ -31,7 +31,7 @@ CALLBACK_PATH: Final = f"{BEGIN_PATH}/callback"
 FLOW_LIFETIME_S: Final = 900
 COOKIE_CHARACTERS_MAX: Final = 2000
 
-_LOG: Final = logging.getLogger("replica.console.auth.single_sign_on")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class _Flow(NamedTuple):

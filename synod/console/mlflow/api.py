@@ -73,7 +73,7 @@ _ERROR_CODES: Final[tuple[tuple[type[Exception], str], ...]] = (
 )
 """The first match decides. MLflow's clients retry the statuses 429, 500 and 503, and no other of these."""
 
-_LOG: Final = logging.getLogger("replica.console.mlflow.api")
+_LOG: Final = logging.getLogger(__name__)
 
 Handler: TypeAlias = Callable[[MlflowStore, Request, dict[str, str]], Awaitable[object]]
 

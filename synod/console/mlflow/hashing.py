@@ -15,7 +15,7 @@ from synod.metadata.objects.file_registry import Content
 BLOCK_BYTES_MIN: Final = 8 << 20
 """A file up to this size is one block, and so is hashed only once."""
 
-_LOG: Final = logging.getLogger("replica.console.mlflow.hashing")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class BlockHasher:

@@ -41,7 +41,7 @@ METRICS_MAX: Final = 32
 METRIC_LOADS_MAX: Final = 200_000
 """In the newest experiments, runs are also sorted by the newest run's metrics, until a pass has read so many values."""
 
-_LOG: Final = logging.getLogger("replica.console.mlflow.index_warmup")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class IndexWarmer:

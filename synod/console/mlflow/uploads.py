@@ -35,7 +35,7 @@ from synod.metadata.uploads.manifests import check_deletion, follow_deletion, mo
 DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
 
-_LOG: Final = logging.getLogger("replica.console.mlflow.uploads")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class ArtifactUploads:

@@ -28,7 +28,7 @@ OTHER_CLUSTER: Final = (
     "only replicas of another cluster are serving: restart the console with the new members' addresses"
 )
 
-_LOG: Final = logging.getLogger("replica.console.monitoring.readiness")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class Readiness:

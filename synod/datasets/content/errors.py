@@ -59,4 +59,4 @@ class DataWarning(UserWarning):
 
 def warn_about(subject: object, message: str) -> None:
     """Issue a `DataWarning` without a source location, because the work runs outside the caller's thread."""
-    warnings.warn_explicit(f"{subject}: {message}", DataWarning, "synod", 0, module="replica.datasets")
+    warnings.warn_explicit(f"{subject}: {message}", DataWarning, "synod", 0, module="synod.datasets")

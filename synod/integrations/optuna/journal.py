@@ -38,7 +38,7 @@ from replica.client.sync.late_lock import LateBoundLock
 from replica.kv.features import BASE_VALUE_BYTES_MAX
 from replica.kv.operations import Got, Transacted, Transaction
 
-logger = logging.getLogger("replica.integrations.optuna")
+logger = logging.getLogger(__name__)
 
 R = TypeVar("R")
 

@@ -56,7 +56,7 @@ FILE_BYTES_MAX: Final = 4 << 30
 
 ATTEMPTS: Final = 4
 
-_LOG: Final = logging.getLogger("replica.metadata.index.engine")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class _Generation(NamedTuple):

@@ -48,7 +48,7 @@ _DISK_FAILURES: Final = frozenset(
     {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY}
 )
 
-_LOG: Final = logging.getLogger("replica.metadata.index.sql")
+_LOG: Final = logging.getLogger(__name__)
 
 
 class IndexLost(Exception):

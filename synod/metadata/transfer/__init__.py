@@ -13,15 +13,12 @@ aliases, metric points and traces. One `importer` writes them to a store. Every 
 An export shows one revision. Ids belong to a store and change on import; everything else is preserved.
 """
 
-from synod.metadata.transfer._compat import Brought, bring
 from synod.metadata.transfer.exporter import export
 from synod.metadata.transfer.files import TransferFileError, read_lines, write_lines
 from synod.metadata.transfer.importer import import_records
 from synod.metadata.transfer.report import ImportReport
 
 __all__ = [
-    "Brought",
-    "bring",
     "ImportReport",
     "TransferFileError",
     "import_records",

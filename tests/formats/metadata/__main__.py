@@ -19,8 +19,8 @@ import os, socket, sys
 os.environ.update(SYNOD_HOME=sys.argv[1] + "-home", SYNOD_ARTIFACTS="{ARTIFACTS}", LOGNAME="user")
 socket.gethostname = lambda: "host"
 from replica.client import connect
-from replica.metadata import Metadata
-from replica.metadata.storage.keys import LAYOUT
+from synod.metadata import Metadata
+from synod.metadata.storage.keys import LAYOUT
 with connect("file:" + sys.argv[1]) as store:
     md = Metadata(store)
     md.define_type("Model", properties={{"acc": float}}, index=["acc"])

@@ -4,8 +4,6 @@
 run. From 0.4.0 on, ``jobs.tar.xz`` holds the same for resumed runs and traces, and ``users.tar.xz`` a cluster with
 authentication and its backup. Each other archive holds the three data directories of a cluster; that of Raft was
 switched from MultiPaxos.
-
-To archive an earlier release, run this file by its path with that release's checkout on the PYTHONPATH.
 """
 
 import asyncio
@@ -24,9 +22,9 @@ import httpx
 from click.testing import CliRunner
 
 import synod
-from deploy.members import Members
-from replica.cli import main as cli
-from replica.console import Settings, create_app
+from deploy.administration.members import Members
+from synod.cli import main as cli
+from synod.console import Settings, create_app
 from tests.support.nodes import nodes
 from tests.support.traces import TraceClient, feedback, span, trace_id
 

@@ -11,7 +11,16 @@ import pytest
 @pytest.mark.timeout(240)
 @pytest.mark.heavy
 def test_a_small_store_is_loaded_measured_and_measured_again(tmp_path: Path):
-    command = [sys.executable, "-m", "bench.scale", "--keys", "300", "--shuffled", "--cluster", str(tmp_path / "c")]
+    command = [
+        sys.executable,
+        "-m",
+        "bench.micro.scale",
+        "--keys",
+        "300",
+        "--shuffled",
+        "--cluster",
+        str(tmp_path / "c"),
+    ]
     done = subprocess.run([*command, "--json"], check=True, capture_output=True, text=True)
     result = json.loads(done.stdout)
     assert set(result) == {"load", "restart", "replace", "backup", "disk"}

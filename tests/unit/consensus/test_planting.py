@@ -1,11 +1,7 @@
 """Tests of the mechanism that plants bugs, and of the module paths of earlier releases."""
 
-from importlib import import_module
-
-import pytest
 from msgspec.structs import replace
 
-from replica.consensus._compat import MOVED
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.planted import UnfilledGaps, planted
 from replica.consensus.multipaxos.protocol import MultiPaxos
@@ -28,8 +24,3 @@ def test_a_third_party_subclass_can_pass_bugs_to_its_base():
     protocol = Story(spec=replace(PROTOCOL, create=Custom))[1].inner
     assert isinstance(protocol, Custom)
     assert isinstance(protocol._replication, UnfilledGaps)
-
-
-@pytest.mark.parametrize(("old", "new"), MOVED.items())
-def test_a_released_module_path_is_the_same_module(old, new):
-    assert import_module(old) is import_module(new)

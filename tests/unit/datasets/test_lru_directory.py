@@ -1,6 +1,5 @@
 """`LruDirectory`: space accounting for concurrent and failed writes, and its alias for old pickles."""
 
-import pickle
 from contextlib import suppress
 
 from synod.datasets.lru_directory import LruDirectory
@@ -34,8 +33,3 @@ def test_a_failed_write_releases_its_space(tmp_path):
             directory.write("a/b", 90, lambda _file: 1 / 0)
     assert directory.write("a/b", 100, lambda file: file.write(bytes(100)))
     assert used_bytes(directory) == 100
-
-
-def test_the_class_name_in_old_pickles_resolves():
-    module, name = "replica.datasets.folder", "Folder"
-    assert pickle.loads(f"c{module}\n{name}\n.".encode()) is LruDirectory

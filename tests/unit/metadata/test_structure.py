@@ -1,9 +1,8 @@
-"""The facades, the module paths and pickles of earlier releases, and which modules know the key layout."""
+"""The facades, and which modules know the key layout."""
 
 import ast
 import importlib
 import inspect
-import pickle
 import pkgutil
 import re
 from pathlib import Path
@@ -11,40 +10,8 @@ from pathlib import Path
 import pytest
 
 import synod.metadata
-from synod.metadata import AsyncMetadata, Load, Metadata, _compat, transfer
+from synod.metadata import AsyncMetadata, Load, Metadata
 from synod.metadata.model import Object
-
-PICKLED_NAMES = {
-    "answers": "Curve Curves History Lineage Page Summaries",
-    "check": "Report",
-    "errors": "AlreadyExists UnitTooLarge",
-    "model": "Artifact Context Execution TypeDef",
-    "picture": "NoGraphviz",
-    "resuming": "Taken",
-    "runs": "Output",
-    "search": "Beside",
-    "sync": "Metadata _rebuild",
-    "tracking.blocking": "_as_worker",
-    "tracking.fluent": "start_run",
-    "tracking.recorder": "RunConfig",
-    "tracking.records": "Begin Header",
-    "tracking.run": "_as_worker",
-    "tracking.sync_run": "_as_worker",
-    "tracking.worker": "RunHandle",
-    "transfer.importing": "Brought",
-}
-
-
-@pytest.mark.parametrize("module", PICKLED_NAMES)
-def test_names_in_old_pickles_still_load(module):
-    for name in PICKLED_NAMES[module].split():
-        assert callable(pickle.loads(f"creplica.metadata.{module}\n{name}\n.".encode()))
-
-
-def test_old_names_are_the_same_objects():
-    for old, new in _compat.MOVED.items():
-        assert importlib.import_module(old) is importlib.import_module(new)
-    assert (transfer.bring, transfer.Brought) == (transfer.import_records, transfer.ImportReport)
 
 
 @pytest.mark.parametrize("facade", [AsyncMetadata, Metadata, Load])
@@ -158,13 +125,3 @@ def test_one_module_knows_chunks_and_one_appends_points():
 def test_mlflows_api_writes_only_through_the_layers_below():
     direct_write = re.compile(r"txn\.(?:put|delete)\(|writer\.(?:create|write)\(|write_(?:run|state|stages|purge)\(")
     assert not [path.name for path in PACKAGE.glob("mlflow/**/*.py") if direct_write.search(path.read_text())]
-
-
-def test_the_modules_of_scores_keep_their_paths_of_release_8():
-    for package, names in {
-        "tracking": ("attribution", "call_order", "keep_best_check", "version_series"),
-        "attempts": ("intervals", "later_values", "readings", "stray_values", "version_metrics"),
-    }.items():
-        for name in names:
-            old = importlib.import_module(f"replica.metadata.{package}.{name}")
-            assert old is importlib.import_module(f"synod.metadata.scores.{name}")

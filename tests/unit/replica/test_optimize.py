@@ -131,6 +131,6 @@ def test_stripped_bytecode_is_ignored_and_other_packages_stay_optimized(tmp_path
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("module", ["bench._compat", "deploy.cluster", "synod.cli", "replica.cli"])
+@pytest.mark.parametrize("module", ["bench.output", "deploy.cluster", "synod.cli"])
 def test_the_hook_is_in_place_whichever_package_is_imported_first(module):
     assert run_optimized("-c", f"import {module}; print(bool({module}.__doc__))").stdout == "True\n"

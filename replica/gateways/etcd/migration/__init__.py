@@ -14,7 +14,6 @@ A migration has five steps:
 Revisions are in etcd's numbering everywhere but in `synod`, which converts them.
 """
 
-from ._compat import Moved
 from .driver import abandon, migrate, move
 from .etcd import Etcd
 from .model import MigrationCounts, MigrationError, Report
@@ -25,7 +24,6 @@ __all__ = [
     "Etcd",
     "MigrationCounts",
     "MigrationError",
-    "Moved",
     "Report",
     "Snapshot",
     "Synod",

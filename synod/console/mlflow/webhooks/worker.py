@@ -38,7 +38,7 @@ PAUSE_MAX_S: Final = 60.0
 CURSOR_EVERY_S: Final = 300.0
 """Without events the cursor still advances so often, because a compacted one costs a scan of the audit log."""
 
-LOG: Final = logging.getLogger("replica.console.mlflow.webhooks")
+LOG: Final = logging.getLogger(__name__)
 
 
 class Worker:

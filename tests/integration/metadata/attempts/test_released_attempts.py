@@ -28,7 +28,7 @@ OLD_CLIENT = """
 import json, os, sys
 from click.testing import CliRunner
 import synod
-from replica.cli import main
+from synod.cli import main
 assert synod.__file__.startswith(os.getcwd())
 
 def command(*arguments):
@@ -64,7 +64,7 @@ print(json.dumps([before, read()]))
 OLD_CLEANER = """
 import json, sys
 import synod
-from replica.metadata.check import check
+from synod.metadata.check import check
 assert synod.download("net").read_text() == "weights"
 with synod.connect() as store:
     md, fork = synod.Metadata(store), int(sys.argv[1])

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from deploy import Cluster
-from replica.client import connect_async
+from synod.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
 from synod.metadata.mlflow import MlflowStore
@@ -20,11 +20,11 @@ OLD_CLIENT = f"""
 import asyncio, json, os, sys
 import replica
 assert replica.__file__.startswith(os.getcwd())
-from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import Metric
+from synod.client import connect_async
+from synod.metadata import AsyncMetadata
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
 
 async def main(url, run, run_id):
     async with connect_async(url, timeout_s=60) as store:

@@ -25,7 +25,7 @@ def test_violations_are_named():
 @pytest.mark.timeout(900)
 def test_copied_runs_go_through_all_steps_and_stay_consistent(tmp_path):
     options = ["--runs", "100", "--trainings", "1", "--pause", "2", "--keep", str(tmp_path), "--json"]
-    command = python_command("-m", "bench.micro_metadata", "upkeep", *options)
+    command = python_command("-m", "bench.micro.micro_metadata", "upkeep", *options)
     done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     results = json.loads(done.stdout)
     assert done.returncode == bool(results["violations"])  # a slow machine may cause an election

@@ -202,21 +202,6 @@ def test_a_call_from_its_own_thread_is_refused_rather_than_waiting_for_itself(st
     assert store.call(run)
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        ("replica.client.sync", "_rebuild"),
-        ("replica.client.sync.thread", "_rebuild"),
-        ("replica.client.sync", "Store"),
-        ("replica.client.port", "open_port"),
-    ],
-    ids="/".join,
-)
-def test_names_in_pickles_of_earlier_releases_resolve(name):
-    module, attribute = name
-    assert callable(pickle.loads(f"c{module}\n{attribute}\n.".encode()))
-
-
 def test_a_pickled_store_has_a_session_of_its_own(store, cluster):
     store.put("a", "1")
     with pickle.loads(pickle.dumps(store)) as copy:

@@ -148,19 +148,3 @@ def test_filters_may_be_a_generator_and_seeds_come_from_numpy(md):
     assert list(data.shard(seed=np.int32(3))) == list(data.shard(seed=3))
     with pytest.raises(ValueError, match="at least 1"):
         list(data.batches(rows=-1))
-
-
-@pytest.mark.parametrize(
-    ("module", "name"),
-    [
-        ("class_directories", "ClassLabels"),
-        ("console_client", "ConsoleRoute"),
-        ("console_files", "ConsoleFiles"),
-        ("fileset", "FileSet"),
-        ("labelled_files", "LabelledFiles"),
-        ("prefetcher", "Prefetcher"),
-        ("sources", "Source"),
-    ],
-)
-def test_the_classes_in_old_pickles_of_samples_resolve(module, name):
-    assert pickle.loads(f"creplica.datasets.content.{module}\n{name}\n.".encode()).__name__ == name

@@ -110,7 +110,7 @@ def test_labels_in_another_order_than_the_frame_give_a_warning(make):
 @pytest.mark.peers
 def test_the_pickles_of_0_8_are_inspected(tmp_path):
     program = (
-        "import numpy, pickle, sys; from replica.datasets.inspection import Model, Records; "
+        "import numpy, pickle, sys; from synod.datasets.inspection import Model, Records; "
         "pickle.dump((Model('m', numpy.asarray), Records(numpy.arange(40.0)[:, None])), sys.stdout.buffer)"
     )
     sources = released_sources(tmp_path, RELEASE_0_8)

@@ -24,7 +24,7 @@ def leave_an_old_cycle(replica):
 
 cycles.INTERVAL_S = 0.01
 main._announce = leave_an_old_cycle
-runpy.run_module("replica.cli", run_name="__main__")
+runpy.run_module("synod.cli", run_name="__main__")
 """
 
 

@@ -1,1 +1,0 @@
-from synod.datasets.content.connectors import *

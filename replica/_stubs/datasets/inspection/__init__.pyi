@@ -1,1 +1,0 @@
-from synod.datasets.inspection import *

@@ -1,1 +1,0 @@
-from synod.datasets.inspection.inspection import *

@@ -1,1 +1,0 @@
-from synod.integrations import *

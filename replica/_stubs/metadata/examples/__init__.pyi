@@ -1,1 +1,0 @@
-from synod.metadata.examples import *

@@ -1,1 +1,0 @@
-from synod.metadata.bulk_load import *

@@ -1,4 +1,0 @@
-from synod.metadata.storage.transaction import *
-from synod.metadata.storage.transaction import TransactionBuilder
-
-Unit = TransactionBuilder

@@ -1,5 +1,0 @@
-"""Names of earlier releases."""
-
-from .protocol import RegionalLogs
-
-Placed = RegionalLogs
