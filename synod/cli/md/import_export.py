@@ -203,7 +203,7 @@ def import_command(
     from synod.metadata import AsyncMetadata
     from synod.metadata.traces.store import open_traces
     from synod.metadata.transfer import TransferFileError, import_records
-    from synod.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
+    from synod.metadata.transfer.from_mlflow import MlflowSource, import_mlflow, read_mlflow
     from synod.metadata.transfer.tensorboard.job import import_tensorboard
 
     records: Iterator[SourceRecord] | MlflowSource | Path
@@ -239,6 +239,8 @@ def import_command(
 
     async def run(store: Any) -> ImportReport:
         metadata = AsyncMetadata(store, prefix=prefix)
+        if isinstance(records, MlflowSource):
+            return await import_mlflow(metadata, records, progress)
         if isinstance(records, Path):
             experiment = next(iter(experiments), None)
             return await import_tensorboard(

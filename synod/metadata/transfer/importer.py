@@ -16,7 +16,6 @@ from synod.metadata.store import AsyncMetadata
 from synod.metadata.traces.store import TraceStore, open_traces
 from synod.metadata.transfer.attempts import parse_owner
 from synod.metadata.transfer.edges import EdgeLoader
-from synod.metadata.transfer.from_mlflow import MlflowSource, import_mlflow
 from synod.metadata.transfer.objects import ObjectLoader, Relocate
 from synod.metadata.transfer.planner import ImportPlanner
 from synod.metadata.transfer.points import PointLoader
@@ -36,7 +35,7 @@ BATCH_TRACES: Final = 64
 
 async def import_records(
     metadata: AsyncMetadata,
-    records: Iterable[SourceRecord] | MlflowSource,
+    records: Iterable[SourceRecord],
     *,
     progress: Callable[[int], object] = lambda _: None,
     traces: TraceStore | None = None,
@@ -45,20 +44,16 @@ async def import_records(
     experiments: Names = (),
     models: Names = (),
 ) -> ImportReport:
-    """Import records, or what `read_mlflow` names. ``progress`` receives the number of records done so far.
+    """Import records. ``progress`` receives the number of records done so far.
 
     ``traces`` says where the files of traces go, by default to the artifact root. The other arguments are those of
-    `Metadata.restore`; an import from MLflow takes none of them.
+    `Metadata.restore`.
 
     Raises:
         AlreadyExists: another import of the same records is under way.
         NotFound: the records have no such run, experiment or model. Nothing was added.
     """
     selection = Selection.of(runs, experiments, models)
-    if isinstance(records, MlflowSource):
-        if dry_run or any(selection):
-            raise InvalidValue("an import from MLflow has no dry run, and cannot select runs, experiments or models")
-        return await import_mlflow(metadata, records, progress)
     report = ImportReport(dry_run=dry_run)
     with ExitStack() as stack:
         sources = await asyncio.to_thread(stage, records, stack)

@@ -13,7 +13,7 @@ import msgspec
 from synod.datasets.content.errors import Changed, ContentError, NoData, Unavailable
 from synod.datasets.content.manifest import File
 from synod.datasets.content.publishing.digests import ProgressMeter, for_each, matches
-from synod.datasets.content.storage.console_files import ConsoleFiles
+from synod.datasets.content.storage.console_driver import ConsoleDriver
 from synod.datasets.content.storage.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
 from synod.datasets.content.storage.sources import STREAM_BYTES, Source
 
@@ -30,7 +30,7 @@ FLUSH_BYTES_PER_S: Final = 20 << 20
 class ConsoleUpload:
     """One file. Its bytes are read from the disk for each attempt, so that little is in memory."""
 
-    def __init__(self, files: ConsoleFiles, path: str, origin: Source, file: File, meter: ProgressMeter) -> None:
+    def __init__(self, files: ConsoleDriver, path: str, origin: Source, file: File, meter: ProgressMeter) -> None:
         self._files, self._path, self._origin, self._file, self._meter = files, path, origin, file, meter
         self._reported: dict[int, int] = {}
         self._total, self._lock = 0, threading.Lock()
@@ -87,7 +87,7 @@ class ConsoleUpload:
             if is_abandoned():
                 break
             try:
-                reply = self._files.client.connections.request("PUT", url, headers, self._read(start, end))
+                reply = self._files.connections.request("PUT", url, headers, self._read(start, end))
             except ContentError:
                 raise
             except NETWORK_ERRORS:

@@ -8,9 +8,8 @@ import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
-from synod.datasets.content.cache import Cache
 from synod.datasets.content.manifest import File, pack_blocks
 from synod.datasets.content.publishing.chunker import split_into_blocks, target_block_size
 from synod.datasets.content.storage.sources import REQUEST_BYTES, Source
@@ -61,7 +60,14 @@ def for_each(function: Callable[[T], R], items: Sequence[T], *, remote: bool, it
     return results
 
 
-def digest_file(source: Source, name: str, *, content_defined: bool, cache: Cache | None = None) -> File:
+class BlockSink(Protocol):
+    """Keeps blocks for later reads."""
+
+    def put(self, digest: str, content: bytes, /) -> object:
+        """Store a block under its digest."""
+
+
+def digest_file(source: Source, name: str, *, content_defined: bool, cache: BlockSink | None = None) -> File:
     """Compute the digests of a file and its blocks in one pass. Blocks of a remote file are added to ``cache``."""
     whole, blocks = hashlib.sha256(), []
     for block, content in split_into_blocks(

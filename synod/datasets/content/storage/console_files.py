@@ -43,6 +43,7 @@ class ConsoleFiles:
 
     def __init__(self, route: ConsoleRoute) -> None:
         self.client = ConsoleClient(route)
+        self.connections = self.client.connections
         self._root = _decoded(route.root)
         self._links: dict[str, tuple[float, str]] = {}
         self._presign_from = 0.0
@@ -99,7 +100,7 @@ class ConsoleFiles:
         if self.presigns and end >= PRESIGNED_READ_BYTES_MIN:
             url = self._link(path)
             with suppress(*NETWORK_ERRORS):
-                if (reply := self.client.connections.request("GET", url, headers)).status == HTTPStatus.PARTIAL_CONTENT:
+                if (reply := self.connections.request("GET", url, headers)).status == HTTPStatus.PARTIAL_CONTENT:
                     return reply.body
             self.pause_presigning()
         return self.client.call("GET", "content", {"path": path[1:]}, headers=headers)

@@ -22,7 +22,7 @@ from synod.datasets.content.errors import AccessDenied, Changed, ContentError, M
 from synod.datasets.content.storage.drivers import resolve
 
 if TYPE_CHECKING:
-    from synod.datasets.content.storage.console_files import ConsoleFiles
+    from synod.datasets.content.storage.console_driver import ConsoleDriver
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""
 
 CONSOLE_OPTION: Final = "synod.console"
-"""The storage option that holds the `ConsoleFiles` of an artifact root which this machine does not reach itself."""
+"""The storage option that holds the `ConsoleDriver` of an artifact root which this machine does not reach itself."""
 
 _RETRYING_LIBRARIES: Final = frozenset({"azure", "gcsfs"})
 """These raise after up to a minute of their own retries. With ours on top, a console's client would time out first."""
@@ -64,7 +64,7 @@ class Source:
         self._literal = literal
         self._options = dict(options or {})
         self._web = is_web(uri)
-        console: ConsoleFiles | None = self._options.get(CONSOLE_OPTION) if path is None else None
+        console: ConsoleDriver | None = self._options.get(CONSOLE_OPTION) if path is None else None
         self._console_path = None if console is None else console.path_of(uri)
         self.console = None if self._console_path is None else console
         """The driver, if the file is reached through a console."""

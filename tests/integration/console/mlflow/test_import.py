@@ -21,8 +21,7 @@ import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from synod.cli import main
 from synod.metadata.check import check
-from synod.metadata.transfer import import_records
-from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
 from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
 from tests.support.postgresql import PASSWORD, postgresql_server
 from tests.support.replica_process import replica_process
@@ -35,13 +34,12 @@ LIVE = PROGRAMS / "live_for_import.py"
 
 DIE_MIDWAY = """
 import os, sys, synod
-from synod.metadata.transfer import import_records
-from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
 
 endpoint, place, artifacts = sys.argv[1:]
 source = read_mlflow(place, artifacts=artifacts, copy_artifacts=True)
 die = lambda read: read < 18 or os.kill(os.getpid(), 9)
-synod.connect(endpoint).call(lambda store: import_records(synod.AsyncMetadata(store), source, progress=die))
+synod.connect(endpoint).call(lambda store: import_mlflow(synod.AsyncMetadata(store), source, progress=die))
 """
 
 
@@ -187,7 +185,7 @@ def test_a_server_on_postgresql_is_imported_while_it_is_written_and_then_again(t
         try:
             wait_for_writes(1)
             source = read_mlflow(database, artifacts=root, copy_artifacts=True)
-            store.call(lambda inner: import_records(synod.AsyncMetadata(inner), source, progress=wait_for_writes))
+            store.call(lambda inner: import_mlflow(synod.AsyncMetadata(inner), source, progress=wait_for_writes))
         finally:
             (tmp_path / "stop").touch()
             writer.result()

@@ -11,8 +11,8 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
 from synod.metadata.mlflow import MlflowStore
 from synod.metadata.traces.store import open_traces
-from synod.metadata.transfer import export, import_records
-from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer import export
+from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
 from tests.support.traces import read_traces as read_whole_traces
 
 WRITTEN = Path(__file__).parent / "written"
@@ -87,7 +87,7 @@ def database(path, changes=MORE, replace=()):
 
 
 async def bring(store, place, **options):
-    return await import_records(store.metadata, read_mlflow(place, **options))
+    return await import_mlflow(store.metadata, read_mlflow(place, **options))
 
 
 def as_dict(pairs):

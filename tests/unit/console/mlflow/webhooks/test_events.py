@@ -8,8 +8,7 @@ import sys
 import pytest
 
 from synod.metadata.mlflow import MlflowStore
-from synod.metadata.transfer import import_records
-from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
 from tests.support.releases import PREVIOUS, environment_of, released_sources
 from tests.support.sweeps import sweep
 from tests.support.webhooks import PROMOTED, create_webhook, definition
@@ -125,7 +124,7 @@ async def test_imports_and_restores_fire_nothing(site, tmp_path):
     await site.cli("md", "backup", tmp_path / "backup")
     async with site.console() as console:
         await create_webhook(console, site.receiver)
-        await import_records(md, read_mlflow(database(tmp_path / "mlflow.db", "")))
+        await import_mlflow(md, read_mlflow(database(tmp_path / "mlflow.db", "")))
         await site.registry.models.delete("saved")
         await site.cli("md", "restore", tmp_path / "backup", "--model", "saved")
         assert {"iris-model@champion", "saved@best"} <= (await md.aliases()).keys()

@@ -14,7 +14,7 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow import MlflowError, MlflowStore
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.transfer import TransferFileError, import_records
-from synod.metadata.transfer.from_mlflow import read_mlflow
+from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
 from synod.metadata.transfer.records import AliasRecord, EdgeRecord, Header, ObjectRecord, PointsRecord, TypeRecord
 from tests.unit.metadata.transfer.mlflow_sources import (
     CHILD,
@@ -125,7 +125,7 @@ async def test_a_second_database_is_remapped_and_reported(store, tmp_path):
 async def test_an_import_that_is_interrupted_anywhere_resumes(store, tmp_path, monkeypatch):
     place = database(tmp_path / "db")
     whole = AsyncMetadata(store.metadata.store, prefix="whole/")
-    await import_records(whole, read_mlflow(place))
+    await import_mlflow(whole, read_mlflow(place))
     execute, in_order = store.metadata.backend.db.execute, asyncio.Lock()
     for attempt in itertools.count():
         assert attempt < 200
