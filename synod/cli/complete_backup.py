@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from synod.complete_backup.creation import CompleteBackup, CompleteReport
     from synod.complete_backup.pruning import PruneReport
     from synod.complete_backup.snapshots import CompleteBackups
-    from synod.datasets.content.publishing.digests import Progress
+    from synod.filestore.digests import Progress
     from synod.metadata.backup.repository import Repository
     from synod.metadata.backup.scrubbing import ScrubReport
 
@@ -173,7 +173,7 @@ def _print_pruning(pruned: PruneReport) -> None:
 
 
 def _print_backup(report: CompleteReport) -> None:
-    from synod.datasets.content.storage.listing import abbreviate
+    from synod.filestore.listing import abbreviate
 
     lines = [
         (
@@ -209,7 +209,7 @@ def describe_scrub(report: ScrubReport) -> list[str]:
 def list_snapshots(source: str) -> None:
     """Print the snapshots of a complete backup."""
     from synod.complete_backup.snapshots import CompleteBackups
-    from synod.datasets.content.errors import ContentError
+    from synod.filestore.errors import ContentError
 
     with _backup_errors():
         backups = CompleteBackups(source)
@@ -340,7 +340,7 @@ def metadata_backup(source: str, snapshot: str | None, prefix: str) -> Iterator[
 @contextmanager
 def _backup_errors(*, as_json: bool = False) -> Iterator[None]:
     from replica.storage.snapshots.backup import BackupError
-    from synod.datasets.content.errors import ContentError
+    from synod.filestore.errors import ContentError
 
     try:
         with exit_on_error(as_json=as_json):

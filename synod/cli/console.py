@@ -141,7 +141,7 @@ def console(
     require("console")
     from synod.console import Settings
     from synod.console.server import StartupError, serve
-    from synod.datasets.content.storage.sources import default_location, local_path
+    from synod.filestore.sources import default_location, local_path
     from synod.metadata.storage.addresses import process_root
 
     endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]

@@ -35,7 +35,7 @@ roots_option = click.option(
 def file_errors(advice: str) -> Iterator[None]:
     """Exit with ``advice`` if an artifact root fails."""
     from replica.client import SynodError
-    from synod.datasets.content.errors import ContentError
+    from synod.filestore.errors import ContentError
 
     try:
         yield
@@ -72,7 +72,7 @@ def usage(roots: tuple[str, ...], as_json: bool, **connection: Any) -> None:
 
 
 def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
-    from synod.datasets.content.errors import ContentError
+    from synod.filestore.errors import ContentError
     from synod.metadata.teams.files import FileUsage, locate_files
     from synod.metadata.teams.usage import measure_keys
 

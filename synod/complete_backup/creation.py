@@ -19,8 +19,8 @@ from replica.backup.summary import BackupSummary, warnings_of
 from replica.client import AsyncStore, Store
 from replica.client.errors import PermissionDenied, StorageFull, SynodError
 from replica.storage.snapshots.backup import BackupHeader, BackupReader
-from synod.datasets.content.errors import ContentError
-from synod.datasets.content.publishing.digests import Progress
+from synod.filestore.digests import Progress
+from synod.filestore.errors import ContentError
 from synod.metadata.backend import Backend
 from synod.metadata.backup.creation import SavedFiles, SnapshotWriter
 from synod.metadata.backup.repository import BackupError

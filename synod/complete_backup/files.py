@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replica.kv.artifact_roots import RootRecord
-from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter
-from synod.datasets.content.storage.listing import check_name
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.digests import Progress, ProgressMeter
+from synod.filestore.errors import Changed, ContentError, NoData, UnsafeName
+from synod.filestore.listing import check_name
+from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import map_in_threads
 from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
 from synod.metadata.backup.trace_files import TRACES

@@ -21,7 +21,7 @@ from typing import Final, Literal, Self
 
 from replica.ownership.process import current_kernel
 from replica.system.platforms import now
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.backup.repository import BackupError, Repository
 
 REFRESH_S: Final = 30.0

@@ -22,9 +22,9 @@ from replica.backup.summary import describe_rights, warnings_of
 from replica.client import AsyncStore, Store, connect
 from replica.storage.snapshots.backup import BackupReader
 from replica.text.plurals import counted
-from synod.datasets.content.errors import ContentError, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.filestore.digests import Progress, ProgressMeter
+from synod.filestore.errors import ContentError, NoData
 from synod.metadata.assets.stored_files import SHA256, map_in_threads
 from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
 from synod.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob

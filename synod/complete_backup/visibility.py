@@ -13,10 +13,10 @@ from replica.access.teams import team_of_prefix
 from replica.kv.artifact_roots import RootRecord
 from replica.storage.data_directory import base_name
 from replica.text.plurals import counted
-from synod.datasets.content.errors import ContentError, NoData
 from synod.datasets.content.storage.console_client import ConsoleRoute, ConsolesUnavailable
 from synod.datasets.content.storage.console_files import ConsoleFiles
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import ContentError, NoData
+from synod.filestore.sources import Source
 from synod.metadata.backup.repository import BackupError
 from synod.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of
 from synod.metadata.storage.file_paths import STORES, to_location

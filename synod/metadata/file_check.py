@@ -8,7 +8,7 @@ from collections import Counter
 import msgspec
 
 from synod.datasets.content.manifest import MANIFEST
-from synod.datasets.content.storage.sources import Source, is_web
+from synod.filestore.sources import Source, is_web
 from synod.metadata.assets.mounted_versions import with_optional_directory
 from synod.metadata.assets.stored_files import StorageOptions, is_finished_model, map_in_threads, verify_files
 from synod.metadata.check import FAULTS_MAX

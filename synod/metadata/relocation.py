@@ -12,9 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from synod.datasets.content.errors import NoData
 from synod.datasets.content.manifest import MANIFEST
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import NoData
+from synod.filestore.sources import Source
 from synod.metadata.arguments import as_text, path_to_text
 from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, stat, uri_in, verify_files
 from synod.metadata.backend import Backend

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 from synod.metadata.backend import Backend
 from tests.support.space import fetch
 from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica

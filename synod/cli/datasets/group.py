@@ -143,10 +143,10 @@ def check(
         return
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from synod.cli.datasets import label_files
-        from synod.datasets.content.storage.sources import file_name
         from synod.datasets.detection.detector import detect
         from synod.datasets.detection.readers import read_source
         from synod.datasets.detection.report import render_report
+        from synod.filestore.sources import file_name
 
         report("reading the table", 0, 1)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))

@@ -45,8 +45,8 @@ def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], C
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(command)
         def run(**arguments: Any) -> None:
-            from synod.datasets.content.errors import ContentError
             from synod.datasets.content.options import read_options
+            from synod.filestore.errors import ContentError
 
             given = {name: arguments.pop(name) for name in flags}
             if given["names"] is not None:
@@ -77,7 +77,7 @@ def printing_warnings(command: Callable[..., None]) -> Callable[..., None]:
 
     @functools.wraps(command)
     def run(**arguments: Any) -> None:
-        from synod.datasets.content.errors import DataWarning
+        from synod.filestore.errors import DataWarning
 
         with warnings.catch_warnings():
             warnings.simplefilter("always", DataWarning)

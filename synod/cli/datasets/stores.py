@@ -87,7 +87,7 @@ def protect_labels(output: Path) -> None:
 
 
 def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
-    from synod.datasets.content.storage.sources import local_path
+    from synod.filestore.sources import local_path
 
     if isinstance(source, str | Path):
         yield source

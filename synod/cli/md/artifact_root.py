@@ -104,7 +104,7 @@ async def new_record(locator: RootLocator, location: str | None, consoles: tuple
     from replica.kv.artifact_roots import RootRecord, console_url_problem
     from synod.datasets.content.storage.console_client import ConsolesUnavailable
     from synod.datasets.content.storage.console_files import ConsoleFiles
-    from synod.datasets.content.storage.sources import local_path
+    from synod.filestore.sources import local_path
     from synod.metadata import InvalidValue
     from synod.metadata.maintenance import to_root
     from synod.metadata.storage.artifact_root import PROBE_FILE

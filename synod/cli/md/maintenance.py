@@ -124,7 +124,7 @@ def backup(
     Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use. For a cluster, the usual
     way is `synod backup --all`, which saves all metadata stores with the users and histories.
     """
-    from synod.datasets.content.storage.listing import abbreviate
+    from synod.filestore.listing import abbreviate
     from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with (
@@ -252,7 +252,7 @@ def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
 @contextmanager
 def _file_access(artifacts: str | None = None) -> Iterator[None]:
     """Use an artifact root, and turn the errors of files into an exit status."""
-    from synod.datasets.content.errors import ContentError
+    from synod.filestore.errors import ContentError
     from synod.metadata.storage.addresses import process_root
 
     try:

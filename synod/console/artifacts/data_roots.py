@@ -15,8 +15,8 @@ from synod.console.artifacts.scope import ArtifactScope
 from synod.datasets.content import ContentError, Data
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.reading.fileset import manifest_directory
-from synod.datasets.content.storage.sources import local_path, names_directory
 from synod.datasets.interfaces import ANNOTATION, is_report
+from synod.filestore.sources import local_path, names_directory
 from synod.metadata.backend import Backend
 
 

@@ -32,9 +32,9 @@ from synod.console.artifacts.responses import content_disposition, file_response
 from synod.console.artifacts.root import ArtifactRoot, PendingFile, check_path
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.artifacts.team_files import measure_team, remove_team_files
-from synod.datasets.content.errors import NoData
 from synod.datasets.content.storage.console_client import API, API_HEADER
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import NoData
+from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import SHA256, hash_file, stat
 from synod.metadata.backend import Backend
 from synod.metadata.errors import AlreadyExists, InvalidValue

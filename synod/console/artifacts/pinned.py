@@ -10,8 +10,8 @@ from replica.kv.operations import prefix_end
 from synod.console.artifacts.root import ArtifactRoot, Entry
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.auth.rights import request_rights
-from synod.datasets.content.errors import NoData, UnsafeName
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.filestore.errors import NoData, UnsafeName
+from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.assets.pinned_files import read_manifest
 from synod.metadata.backend import Backend

@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.web.streaming import ClosingResponse
-from synod.datasets.content.storage.sources import STREAM_BYTES
+from synod.filestore.sources import STREAM_BYTES
 
 IMAGE_TYPES: Final = frozenset({"image/png", "image/jpeg", "image/gif", "image/webp", "image/bmp", "image/svg+xml"})
 """The types that ``<img>`` can show. An SVG image runs no script there."""

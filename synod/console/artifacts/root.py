@@ -20,11 +20,11 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
 from replica.files.atomic_files import AtomicFile, flush_path
-from synod.datasets.content.errors import ContentError, NoData, UnsafeName
-from synod.datasets.content.publishing.file_store import create_file
-from synod.datasets.content.storage import remote
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
-from synod.datasets.content.storage.sources import Source, absolute_uri, is_web, local_path
+from synod.filestore import remote
+from synod.filestore.errors import ContentError, NoData, UnsafeName
+from synod.filestore.file_store import create_file
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.sources import Source, absolute_uri, is_web, local_path
 from synod.metadata.storage.file_access import leads_to_other_store
 
 if TYPE_CHECKING:

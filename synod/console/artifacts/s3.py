@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from fsspec.asyn import sync
 
-from synod.datasets.content.errors import ContentError, NoData
-from synod.datasets.content.storage.s3 import PARTS_MAX
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import ContentError, NoData
+from synod.filestore.s3 import PARTS_MAX
+from synod.filestore.sources import Source
 from synod.metadata.errors import InvalidValue
 
 PART_BYTES: Final = 8 << 20

@@ -21,7 +21,7 @@ from replica.kv.operations import prefix_end
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.tree import FileTree
 from synod.console.auth.rights import request_rights
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.sources import Source
 from synod.metadata.backend import Backend
 from synod.metadata.errors import NotFound
 from synod.metadata.identifiers import external_id_of, padded_native_id

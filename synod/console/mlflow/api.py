@@ -28,7 +28,7 @@ from synod.console.mlflow.traces.otlp import export_spans
 from synod.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
 from synod.console.stores.callers import CallerPool
 from synod.console.web.teams import NATIVE_API, NO_TEAM, lacks_team
-from synod.datasets.content import errors as content_errors
+from synod.filestore import errors as content_errors
 from synod.metadata import errors as metadata_errors
 from synod.metadata.mlflow.errors import MlflowError, invalid
 from synod.metadata.mlflow.store import MlflowStore

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from synod.datasets.content.manifest import Block, pack_blocks
-from synod.datasets.content.publishing.chunker import TARGET_BYTES_MAX, target_block_size
+from synod.filestore.chunker import TARGET_BYTES_MAX, target_block_size
+from synod.filestore.files import Block, pack_blocks
 from synod.metadata.objects.file_registry import Content
 
 BLOCK_BYTES_MIN: Final = 8 << 20

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
+from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
 from synod.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from synod.metadata.mlflow.errors import MlflowError, invalid, not_found

@@ -14,9 +14,9 @@ from synod.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check
 from synod.console.artifacts.tree import RunTrees
 from synod.console.mlflow.hashing import BlockHasher, DigestTasks
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
-from synod.datasets.content.errors import NoData
-from synod.datasets.content.publishing.digests import digest_file
-from synod.datasets.content.storage.sources import STREAM_BYTES, Source
+from synod.filestore.digests import digest_file
+from synod.filestore.errors import NoData
+from synod.filestore.sources import STREAM_BYTES, Source
 from synod.metadata import Artifact, AsyncMetadata
 from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.assets.models import SOURCE_ROLE

@@ -12,8 +12,8 @@ from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.tree import RunTrees, list_sizes
 from synod.console.mlflow.registry import VersionRequest
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
-from synod.datasets.content.storage.listing import abbreviate
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.listing import abbreviate
+from synod.filestore.sources import local_path
 from synod.metadata import Artifact
 from synod.metadata.identifiers import PROXY
 from synod.metadata.mlflow.errors import MlflowError, not_found

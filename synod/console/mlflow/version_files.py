@@ -19,8 +19,9 @@ from synod.console.mlflow.hashing import DigestTasks
 from synod.console.mlflow.registry import CreateVersion
 from synod.console.mlflow.run_paths import ProxyPaths, RunPath
 from synod.console.mlflow.uploads import DIGEST_WAIT_S, copy_file
-from synod.datasets.content.errors import UnsafeName
-from synod.datasets.content.manifest import MANIFEST, File
+from synod.datasets.content.manifest import MANIFEST
+from synod.filestore.errors import UnsafeName
+from synod.filestore.files import File
 from synod.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
 from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads

@@ -16,7 +16,10 @@ needs neither.
 
 from synod.datasets.content.cache import Cache
 from synod.datasets.content.data import Data
-from synod.datasets.content.errors import (
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.samples import Files, Rows, Shard
+from synod.datasets.content.transfer import Upload, download, upload
+from synod.filestore.errors import (
     AccessDenied,
     Changed,
     ContentError,
@@ -31,10 +34,7 @@ from synod.datasets.content.errors import (
     WriteFailed,
     WrongKey,
 )
-from synod.datasets.content.manifest import File
-from synod.datasets.content.options import ReadOptions
-from synod.datasets.content.samples import Files, Rows, Shard
-from synod.datasets.content.transfer import Upload, download, upload
+from synod.filestore.files import File
 
 __all__ = ["Data", "Cache", "File", "ReadOptions", "Rows", "Files", "Shard", "Upload", "upload", "download"]
 __all__ += [

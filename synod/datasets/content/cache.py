@@ -26,8 +26,8 @@ from typing import Any, Final
 
 from replica.files.atomic_files import write_atomically
 from replica.files.file_locks import best_effort_lock
-from synod.datasets.content.errors import ContentError
 from synod.datasets.lru_directory import LruDirectory
+from synod.filestore.errors import ContentError
 
 CACHE_VARIABLE: Final = "SYNOD_DATA_CACHE"
 

@@ -16,20 +16,21 @@ from msgspec.structs import replace
 from replica.extras import extra
 from replica.text.asset_names import part_name
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
 from synod.datasets.content.layouts.class_directories import ClassLabels
 from synod.datasets.content.layouts.discovery import describe, is_auxiliary
 from synod.datasets.content.layouts.labelled_files import LabelledFiles
 from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
 from synod.datasets.content.layouts.sample_discovery import is_media
 from synod.datasets.content.layouts.splits import splits_by_name
-from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, File, Manifest
+from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, Manifest
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
 from synod.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
-from synod.datasets.content.storage.listing import abbreviate
 from synod.datasets.interfaces import ANNOTATION, SPLIT
+from synod.filestore.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
+from synod.filestore.files import File
+from synod.filestore.listing import abbreviate
 
 if TYPE_CHECKING:
     from synod.datasets.content.tables.filters import Condition

@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 
 Warn = Callable[[str], None]
 """Receives the description of a guess."""

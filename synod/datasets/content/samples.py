@@ -24,9 +24,10 @@ from typing import Any, Final, Literal, SupportsIndex
 
 from replica.extras import extra
 from synod.datasets.content.layouts.class_directories import ClassLabels
-from synod.datasets.content.manifest import PATH, File
+from synod.datasets.content.manifest import PATH
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
+from synod.filestore.files import File
 
 Transform = Callable[[dict[str, Any]], Any]
 

@@ -20,21 +20,22 @@ from msgspec.structs import replace
 
 from replica.text.asset_names import without_version
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
-from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file
-from synod.datasets.content.publishing.file_store import (
+from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest
+from synod.datasets.content.reading.download_target import CacheTarget, UserTarget
+from synod.datasets.content.reading.downloader import Downloader
+from synod.datasets.content.reading.fileset import FileSet
+from synod.filestore.digests import Progress, ProgressMeter, digest_file
+from synod.filestore.errors import ContentError, NoData, UnsafeName, warn_about
+from synod.filestore.file_store import (
     store_file,
     store_files,
     store_manifest,
     unique_name,
 )
-from synod.datasets.content.reading.download_target import CacheTarget, UserTarget
-from synod.datasets.content.reading.downloader import Downloader
-from synod.datasets.content.reading.fileset import FileSet
-from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.remote import stat
-from synod.datasets.content.storage.sources import Source, file_name, is_web
+from synod.filestore.files import combined_digest
+from synod.filestore.listing import check_name, list_files
+from synod.filestore.remote import stat
+from synod.filestore.sources import Source, file_name, is_web
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.datasets.content import ContentError, Data
 from synod.datasets.content.manifest import MANIFEST
-from synod.datasets.content.storage.sources import local_path
 from synod.datasets.detection.findings import Finding, Findings
 from synod.datasets.detection.matching import Match, match_rows
 from synod.datasets.detection.table import Ints, TableError
 from synod.datasets.detection.violations import Undecided
 from synod.datasets.reports import publish_report, shorten
+from synod.filestore.sources import local_path
 
 if TYPE_CHECKING:
     from synod.datasets.interfaces import Artifact, Metadata

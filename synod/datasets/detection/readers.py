@@ -20,7 +20,6 @@ from typing import Any, Final
 from replica.extras import extra
 from replica.files.textfiles import read_text
 from synod.datasets.content.data import Data
-from synod.datasets.content.errors import NotATable, warn_about
 from synod.datasets.content.options import ReadOptions, Warn, declared_decimal, is_parsed_type, read_options
 from synod.datasets.content.tables.cells import float_fields, read_cells
 from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
@@ -33,6 +32,7 @@ from synod.datasets.detection.origin import read_origin
 from synod.datasets.detection.table import Table, TableError, with_arrow_values, with_version_facts
 from synod.datasets.missing_values import MISSING
 from synod.datasets.simple_csv import CsvError, parse_csv
+from synod.filestore.errors import NotATable, warn_about
 
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""

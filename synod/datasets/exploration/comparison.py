@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from replica.extras import extra
 from synod.datasets.content import ContentError, Data, WrongKey
 from synod.datasets.content.manifest import PATH
-from synod.datasets.content.storage.sources import names_directory
 from synod.datasets.exploration.results import Diff, SampleChange
+from synod.filestore.sources import names_directory
 
 if TYPE_CHECKING:
     from synod.datasets.exploration.sample_table import SampleTable

@@ -25,13 +25,13 @@ from synod.datasets.content.delimited.dialect import Dialect
 from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import Manifest
 from synod.datasets.content.options import TYPE_NAMES, Warn, read_options
-from synod.datasets.content.storage.listing import check_name
 from synod.datasets.content.tables.formats import TableFile, archive_members
 from synod.datasets.content.tables.table import Table
 from synod.datasets.detection import TableError
 from synod.datasets.repair.columnar_files import edit_arrow, edit_parquet, edit_table, parse_cells, to_parquet
 from synod.datasets.repair.corrections import Correction
 from synod.datasets.repair.text_files import Edits, edit_delimited, edit_json
+from synod.filestore.listing import check_name
 
 _COMPRESSORS: Final[dict[str, Callable[[bytes], bytes]]] = {
     **dict.fromkeys((".gz", ".gzip"), partial(gzip.compress, mtime=0)),

@@ -221,7 +221,7 @@ class ContentStore:
 
     async def _data_location(self, storage_options: Mapping[str, Any] | None) -> RootAccess:
         """Return where frames and copies go: ``SYNOD_DATA_FOLDER``, the recorded root, or the home directory."""
-        from synod.datasets.content.storage.sources import LOCATION_VARIABLE, default_location
+        from synod.filestore.sources import LOCATION_VARIABLE, default_location
 
         locator = self._db.artifact_root
         if not os.environ.get(LOCATION_VARIABLE):

@@ -112,7 +112,7 @@ class CopyJob:
         return True
 
     async def _copy(self, access: RootAccess) -> None:
-        from synod.datasets.content.errors import ContentError
+        from synod.filestore.errors import ContentError
         from synod.metadata.assets.pinned_files import copy_version
 
         name, cancelled = self._name + secrets.token_hex(JOB_DIGITS // 2), threading.Event()

@@ -18,7 +18,7 @@ from synod.metadata.model import WRITER_PROPERTY, Artifact, OutputPosition
 from synod.metadata.storage.file_paths import enclosing_paths
 
 if TYPE_CHECKING:
-    from synod.datasets.content.manifest import File
+    from synod.filestore.files import File
 
 LOWEST: Final = (-1, -1)
 """The order of the files in a run's directory that have no artifact."""

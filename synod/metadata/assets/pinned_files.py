@@ -10,13 +10,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.files.scratch_files import scratch_file
-from synod.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from synod.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
-from synod.datasets.content.publishing.file_store import store_file, store_manifest
+from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
 from synod.datasets.content.reading.fileset import manifest_directory
-from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.sources import Source, file_name
+from synod.filestore.digests import ProgressMeter, digest_file, for_each, matches
+from synod.filestore.errors import Changed, ContentError, NoData, UnsafeName
+from synod.filestore.file_store import store_file, store_manifest
+from synod.filestore.files import File, combined_digest
+from synod.filestore.listing import check_name, list_files
+from synod.filestore.sources import Source, file_name
 from synod.metadata.assets.stored_files import StorageOptions, stat, verify_files
 from synod.metadata.model import Artifact
 from synod.metadata.objects.file_registry import lists_files

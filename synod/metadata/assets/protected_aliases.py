@@ -77,7 +77,7 @@ class AliasProtection:
         names = await self._pointers(rule, revision)
         copies = await self._plan(rule, names, revision) if rule.covers_data_sets else []
         if others := [each.version for each in copies if not each.is_model]:
-            from synod.datasets.content.storage.listing import abbreviate
+            from synod.filestore.listing import abbreviate
 
             logger.warning(
                 "the rule %s also covers data sets, and copies %s into the artifact root. To protect only models, lift "

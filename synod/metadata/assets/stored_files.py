@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import ContentError, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
-from synod.datasets.content.publishing.digests import TRANSFERS
 from synod.datasets.content.reading.fileset import FileSet, manifest_directory
-from synod.datasets.content.storage import remote
-from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.sources import Source
+from synod.filestore import remote
+from synod.filestore.digests import TRANSFERS
+from synod.filestore.errors import ContentError, NoData
+from synod.filestore.listing import check_name, list_files
+from synod.filestore.sources import Source
 from synod.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
 from synod.metadata.objects.file_registry import lists_files
 

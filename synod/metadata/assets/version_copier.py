@@ -60,7 +60,7 @@ class VersionCopier:
 
         If there is none, this waits for the version's job, and then has the transaction built again.
         """
-        from synod.datasets.content.errors import ContentError
+        from synod.filestore.errors import ContentError
 
         job, arrival = CopyJob(self._db, version), txn.arrival
         if copy := await job.find(txn.revision, arrival.revision):

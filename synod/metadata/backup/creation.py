@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
 from replica.files.scratch_files import remove_abandoned
-from synod.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter
+from synod.filestore.digests import Progress, ProgressMeter
+from synod.filestore.errors import Changed, ContentError, NoData, WriteFailed
 from synod.metadata.assets.stored_files import (
     StorageOptions,
     StoredFile,

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.assets.file_tree import is_within
 from synod.metadata.assets.stored_files import StorageOptions, list_stored_files
 from synod.metadata.backend import Backend

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from synod.datasets.content.errors import ContentError
 from synod.datasets.content.manifest import MANIFEST
-from synod.datasets.content.storage.listing import check_name
-from synod.datasets.content.storage.sources import Source, default_location
+from synod.filestore.errors import ContentError
+from synod.filestore.listing import check_name
+from synod.filestore.sources import Source, default_location
 from synod.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads, uri_in
 from synod.metadata.backup.occupancy import Occupancy
 from synod.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot

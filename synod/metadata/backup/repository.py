@@ -24,13 +24,13 @@ import msgspec
 
 from replica.files.atomic_files import flush_directory
 from replica.files.scratch_files import scratch_file
-from synod.datasets.content.errors import Changed, ContentError, NoData, Unavailable
-from synod.datasets.content.manifest import File
-from synod.datasets.content.publishing.digests import ProgressMeter
-from synod.datasets.content.publishing.file_store import store_file, write_chunks, write_errors
-from synod.datasets.content.storage.listing import list_files
-from synod.datasets.content.storage.remote import remove_file, write_bytes
-from synod.datasets.content.storage.sources import Source, is_web
+from synod.filestore.digests import ProgressMeter
+from synod.filestore.errors import Changed, ContentError, NoData, Unavailable
+from synod.filestore.file_store import store_file, write_chunks, write_errors
+from synod.filestore.files import File
+from synod.filestore.listing import list_files
+from synod.filestore.remote import remove_file, write_bytes
+from synod.filestore.sources import Source, is_web
 from synod.metadata.arguments import as_text, path_to_text
 from synod.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from synod.metadata.errors import InvalidValue

@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from synod.datasets.content.errors import Changed, NoData
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter
-from synod.datasets.content.storage.listing import check_name
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.digests import Progress, ProgressMeter
+from synod.filestore.errors import Changed, NoData
+from synod.filestore.listing import check_name
+from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import StorageOptions, map_in_threads
 from synod.metadata.backup.hidden_media import HiddenMediaRestorer
 from synod.metadata.backup.placement import Copy, FilePlacement

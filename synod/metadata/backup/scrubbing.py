@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from synod.datasets.content.errors import ContentError, NoData
+from synod.filestore.errors import ContentError, NoData
 from synod.metadata.backup.repository import Repository, has_content
 
 SCRUB_BYTES: Final = 1 << 30

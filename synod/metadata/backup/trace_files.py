@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from synod.datasets.content.errors import ContentError, WriteFailed
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import ContentError, WriteFailed
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads
 from synod.metadata.backup.owners import Gap
 from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile

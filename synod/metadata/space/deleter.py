@@ -188,7 +188,7 @@ async def default_policy(
     db: Database, storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
 ) -> Policy:
     """Return the policy for an artifact root, by default the store's, and this user's default locations."""
-    from synod.datasets.content.storage.sources import default_location
+    from synod.filestore.sources import default_location
 
     if artifacts and "\0" in as_text("an artifact root", path_to_text(artifacts)):
         raise InvalidValue("an artifact root cannot contain a NUL character")

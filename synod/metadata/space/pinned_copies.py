@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 from replica.client import KeyValue
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.backend import Backend
 from synod.metadata.model import AnyObject, Artifact
 from synod.metadata.space.collector import Policy

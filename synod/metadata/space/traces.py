@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from synod.datasets.content.errors import UnsafeName
+from synod.filestore.errors import UnsafeName
 from synod.metadata.batching import IN_FLIGHT, map_concurrently
 from synod.metadata.model import now_ms
 from synod.metadata.space.adoptions import Adoptions

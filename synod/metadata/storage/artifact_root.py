@@ -127,7 +127,7 @@ class RootLocator:
         self, artifacts: str | os.PathLike[str] | None = None, storage_options: Mapping[str, Any] | None = None
     ) -> str:
         """Like `locate`, for writing at any path, which no console allows. Raises `InvalidValue`."""
-        from synod.datasets.content.storage.sources import Source
+        from synod.filestore.sources import Source
 
         root, options = await self.locate(artifacts, storage_options, write=True)
         if root.startswith("file:") and Source(root, options).console is not None:
@@ -165,7 +165,7 @@ class RootLocator:
         self, record: RootRecord, given: Mapping[str, Any] | None, *, write: bool
     ) -> Mapping[str, Any] | None:
         from synod.datasets.content.storage.console_files import ConsoleFiles
-        from synod.datasets.content.storage.sources import CONSOLE_OPTION
+        from synod.filestore.sources import CONSOLE_OPTION
 
         route = self.route(record.root, consoles_of(record))
         if not record.root.startswith("file:") and (given or not route.consoles):
@@ -216,8 +216,8 @@ def _has_directory(route: ConsoleRoute) -> bool:
 
 def _sees_root(files: ConsoleFiles, *, write: bool) -> bool:
     """Return True if the directory of the root's name on this machine may be used as the root. Blocks."""
-    from synod.datasets.content.errors import ContentError
     from synod.datasets.content.storage.console_client import ConsolesUnavailable
+    from synod.filestore.errors import ContentError
 
     route = files.client.route
     probe = Path(native_path(to_location(route.root)), PROBE_FILE)

@@ -44,7 +44,7 @@ from synod.metadata.storage.file_paths import (
 from synod.metadata.storage.keys import Keys
 
 if TYPE_CHECKING:  # that package is imported only to transfer files
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.sources import Source
 
 _STORE_DIRECTORY: Final = re.compile(
     rf"/{STORES}/(?:protected-)?(?P<tag>[0-9a-f]{{16}})(?:-(?P<suffix>[^/]*))?(?=/|\Z)",
@@ -224,8 +224,8 @@ def find_root(artifact: Artifact, roots: Iterable[str]) -> str | None:
 
 def require_inside(root: str, file: Source) -> Source:
     """Return a file that is named by its path in a root. Raises `UnsafeName` if it is really somewhere else."""
-    from synod.datasets.content.errors import UnsafeName
-    from synod.datasets.content.storage.drivers import is_chained
+    from synod.filestore.drivers import is_chained
+    from synod.filestore.errors import UnsafeName
 
     if (path := _local_path(file)) is None:
         if is_chained(root) and "::" in file.uri.removeprefix(root):
@@ -253,8 +253,8 @@ def is_in_roots(location: str, roots: tuple[str, ...]) -> bool:
 
 def is_indirect(uri: str) -> bool:
     """Return True for an address on a web server, or one that makes fsspec open a second location."""
-    from synod.datasets.content.storage.drivers import is_chained
-    from synod.datasets.content.storage.sources import is_web
+    from synod.filestore.drivers import is_chained
+    from synod.filestore.sources import is_web
 
     return is_web(uri) or is_chained(uri)
 
@@ -274,7 +274,7 @@ def _local_path(file: Source) -> str | None:
 
 
 def _resolve_root(root: str) -> str:
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.sources import Source
 
     return resolve(Source(root)).removesuffix("/") + "/"
 

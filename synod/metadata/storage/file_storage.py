@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
 from replica.system.platforms import native_path
-from synod.datasets.content.errors import ContentError, Unavailable
 from synod.datasets.content.manifest import Manifest
-from synod.datasets.content.publishing.digests import for_each
-from synod.datasets.content.storage import remote
-from synod.datasets.content.storage.sources import Source
+from synod.filestore import remote
+from synod.filestore.digests import for_each
+from synod.filestore.errors import ContentError, Unavailable
+from synod.filestore.sources import Source
 from synod.metadata.model import now_ms
 from synod.metadata.storage.file_paths import STORES
 

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from replica.access.teams import team_prefix
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
-from synod.datasets.content.errors import NoData
-from synod.datasets.content.storage import remote
 from synod.datasets.content.storage.console_files import LIST_TIMEOUT_S, ConsoleFiles
-from synod.datasets.content.storage.sources import Source
+from synod.filestore import remote
+from synod.filestore.errors import NoData
+from synod.filestore.sources import Source
 from synod.metadata.maintenance import to_root
 from synod.metadata.storage.addresses import ROOT_VARIABLE
 from synod.metadata.storage.artifact_root import PROBE_FILE, RootLocator, consoles_of

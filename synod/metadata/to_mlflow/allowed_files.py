@@ -6,8 +6,8 @@ import asyncio
 import re
 from collections.abc import Sequence
 
-from synod.datasets.content.errors import Changed, ContentError, NoData
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import Changed, ContentError, NoData
+from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import StoredFile, hash_file, list_stored_files
 from synod.metadata.model import Artifact
 from synod.metadata.objects.file_registry import lists_files

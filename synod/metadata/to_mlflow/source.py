@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias, TypeVar
 
 from replica.client import AsyncStore, Unsupported
 from replica.files.scratch_files import scratch_directory
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.sources import Source
 from synod.metadata.assets.models import is_registered
 from synod.metadata.assets.stored_files import list_stored_files
 from synod.metadata.attempts.records import read_attempts

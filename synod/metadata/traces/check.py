@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.batching import map_concurrently
 from synod.metadata.errors import InvalidValue
 from synod.metadata.storage.database import Database

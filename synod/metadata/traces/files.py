@@ -20,12 +20,12 @@ from typing import Any, Final
 import msgspec
 
 from replica.files.atomic_files import flush_directory
-from synod.datasets.content.errors import ContentError, NoData, UnsafeName
-from synod.datasets.content.publishing.digests import for_each
-from synod.datasets.content.publishing.file_store import write_chunks
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
-from synod.datasets.content.storage.remote import write_bytes
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.digests import for_each
+from synod.filestore.errors import ContentError, NoData, UnsafeName
+from synod.filestore.file_store import write_chunks
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.remote import write_bytes
+from synod.filestore.sources import Source
 from synod.metadata.errors import InvalidValue
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.file_access import StoreAccess

@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from replica.client.errors import NotCommitted
-from synod.datasets.content.errors import ContentError, NoData
+from synod.filestore.errors import ContentError, NoData
 from synod.metadata.backend import Backend
 from synod.metadata.batching import map_concurrently
 from synod.metadata.storage.addresses import root_uri

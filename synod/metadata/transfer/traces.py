@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.batching import map_concurrently
 from synod.metadata.errors import InvalidValue
 from synod.metadata.storage.transaction import TransactionBuilder

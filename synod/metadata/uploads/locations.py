@@ -7,8 +7,8 @@ import re
 from typing import Final
 from urllib.parse import quote, unquote, unquote_plus
 
-from synod.datasets.content.storage.drivers import is_chained
-from synod.datasets.content.storage.sources import absolute_uri, local_path
+from synod.filestore.drivers import is_chained
+from synod.filestore.sources import absolute_uri, local_path
 from synod.metadata.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")

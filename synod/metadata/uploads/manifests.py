@@ -17,12 +17,13 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from synod.datasets.content.errors import Changed, NoData
-from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from synod.datasets.content.publishing.digests import digest_file
-from synod.datasets.content.publishing.file_store import store_manifest
-from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.sources import Source
+from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
+from synod.filestore.digests import digest_file
+from synod.filestore.errors import Changed, NoData
+from synod.filestore.file_store import store_manifest
+from synod.filestore.files import File, combined_digest
+from synod.filestore.listing import check_name, list_files
+from synod.filestore.sources import Source
 from synod.metadata.assets.file_tree import is_within, overlap, relative_name
 from synod.metadata.assets.stored_files import stat
 from synod.metadata.backend import Backend

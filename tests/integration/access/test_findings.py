@@ -7,9 +7,9 @@ import re
 
 import pytest
 
-from synod.datasets.content.errors import WriteFailed
-from synod.datasets.content.storage.remote import write_bytes
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import WriteFailed
+from synod.filestore.remote import write_bytes
+from synod.filestore.sources import Source
 from synod.metadata.backup.repository import Repository
 from synod.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
 from synod.metadata.model import MODEL_STAGE_TAG

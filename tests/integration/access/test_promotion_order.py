@@ -151,7 +151,7 @@ def test_a_run_neither_undoes_a_later_promotion_nor_supersedes_it(protected, cop
 
 
 def test_an_upload_does_not_undo_a_later_move_of_an_unprotected_alias(protected, monkeypatch):
-    from synod.datasets.content.publishing import console_upload
+    from synod.filestore import console_upload
 
     md, original = protected.maintainer.md, console_upload.ConsoleUpload.run
     monkeypatch.setattr(console_upload.ConsoleUpload, "run", lambda self: (original(self), md.alias("net@next", 1))[0])

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from synod.datasets.content.manifest import MANIFEST, Manifest, pack_blocks
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.filestore.files import pack_blocks
 from synod.metadata import InvalidValue, WrongState
 from synod.metadata.run_names import find_files
 from synod.metadata.storage.codec import encode_object

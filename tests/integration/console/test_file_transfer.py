@@ -27,10 +27,10 @@ from replica.client.errors import InvalidArgument
 from replica.node.clients.access import hash_token
 from synod.cli import main
 from synod.datasets.content import Unavailable
-from synod.datasets.content.errors import AccessDenied
-from synod.datasets.content.publishing import console_upload
 from synod.datasets.content.storage import console_client
-from synod.datasets.content.storage.http_connections import HttpConnections
+from synod.filestore import console_upload
+from synod.filestore.errors import AccessDenied
+from synod.filestore.http_connections import HttpConnections
 from synod.metadata import NotFound
 from synod.metadata.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage import artifact_root

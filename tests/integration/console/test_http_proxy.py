@@ -11,8 +11,8 @@ from click.testing import CliRunner
 import synod
 from synod.cli import main
 from synod.datasets.content import ContentError
-from synod.datasets.content.storage import http_proxy
-from synod.datasets.content.storage.http_proxy import Proxy, proxy_for, proxy_hint
+from synod.filestore import http_proxy
+from synod.filestore.http_proxy import Proxy, proxy_for, proxy_hint
 from synod.metadata.storage import artifact_root
 from synod.metadata.tracking.connections import CONNECTIONS
 from tests.support.mlflow import console_process

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.rpc.tls import HTTP1, Contexts
 from replica.system.https import trust_intermediates
-from synod.datasets.content.storage.http_connections import HttpConnections
+from synod.filestore.http_connections import HttpConnections
 
 from .tls_support import serving
 

@@ -42,7 +42,7 @@ FEATURES = {
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
     "replica.system.dask_pool:DaskPool": ("dask", "many-hosts"),
     "synod.datasets.content.data:Data": ("data", "datasets"),
-    "synod.datasets.content.publishing.file_store:_put": ("data", "datasets"),
+    "synod.filestore.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
     "synod.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
     "synod.metadata.to_mlflow.job:": ("mlflow", "leave-for-mlflow"),

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from replica.client import SynodError
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata import (
     AlreadyExists,
     AsyncMetadata,

@@ -9,7 +9,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.mlflow.errors import MlflowError, invalid
 from synod.metadata.mlflow.store import MlflowStore
 

@@ -14,10 +14,10 @@ import pyarrow.parquet as pq
 from synod.datasets.content.connectors.metering import decompressed_size, metered_batches, parquet_batches
 from synod.datasets.content.connectors.registry import FileWarn, Form
 from synod.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.reading.file_reader import FileReader
 from synod.datasets.content.tables.formats import MeteredStream, TableFile
+from synod.filestore.errors import NotATable
 
 STREAMED_ROWS: Final = 1 << 17
 

@@ -18,10 +18,10 @@ from synod.datasets.content.connectors.type_inference import (
     convert_column,
     resolve_types,
 )
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
 from synod.datasets.content.tables.workbooks import Sheet
+from synod.filestore.errors import NotATable
 
 
 class Excel:

@@ -22,9 +22,9 @@ from synod.datasets.content.connectors.json_values import (
 )
 from synod.datasets.content.connectors.registry import FileWarn, Form
 from synod.datasets.content.connectors.schemas import decode_schema, encode_schema
-from synod.datasets.content.errors import ContentError, NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile, suffix_of
+from synod.filestore.errors import ContentError, NotATable
 
 CHUNK_BYTES: Final = 4 << 20
 """Approximate size of the chunks that are parsed at once. A chunk ends at a line end."""

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from replica.extras import install_command
-from synod.datasets.content.errors import MissingLibrary, NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
+from synod.filestore.errors import MissingLibrary, NotATable
 
 Form = dict[str, Any]
 """A connector's description of a table's files (schema, dialects), as JSON values. It is stored in the manifest."""

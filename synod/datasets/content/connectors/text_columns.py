@@ -11,9 +11,9 @@ import pyarrow as pa
 from synod.datasets.content.connectors.registry import FileWarn
 from synod.datasets.content.connectors.type_inference import COMMA, PATTERNS, TypeInference
 from synod.datasets.content.delimited.headers import fill_names
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
+from synod.filestore.errors import NotATable
 
 BATCH_CELLS: Final = 1 << 18
 

@@ -18,8 +18,8 @@ import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.missing_numbers import MissingNumbers
 from synod.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions, declared_decimal, is_parsed_type
+from synod.filestore.errors import NotATable
 
 COMMA: Final = "comma"
 """The pseudo-type of numbers with a decimal comma."""

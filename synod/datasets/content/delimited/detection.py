@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from replica.text.plurals import counted
 from synod.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
 from synod.datasets.content.delimited.headers import classify_cell, fill_names, find_header, is_evident_header
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions, Warn
 from synod.datasets.content.tables.formats import TableFile, suffix_of
 from synod.datasets.missing_values import MISSING
 from synod.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
+from synod.filestore.errors import NotATable
 
 SAMPLE_LINES: Final = 300
 SAMPLE_BYTES: Final = 1 << 16

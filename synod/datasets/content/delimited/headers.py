@@ -8,10 +8,10 @@ from itertools import pairwise
 from typing import Final
 
 from replica.text.plurals import counted
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions, Warn
 from synod.datasets.missing_values import MISSING
 from synod.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
+from synod.filestore.errors import NotATable
 
 Row = list[str]
 

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from replica.text.plurals import counted
 from synod.datasets.content.connectors.registry import connector_class
-from synod.datasets.content.errors import MissingLibrary, NotATable
 from synod.datasets.content.layouts.class_directories import find_classes, is_prose
 from synod.datasets.content.layouts.media_layouts import MediaFinder
 from synod.datasets.content.layouts.partitions import partition_types
@@ -31,14 +30,15 @@ from synod.datasets.content.manifest import (
     MEDIA_LAYOUT,
     PARSED_LAYOUT,
     UNLABELLED_LAYOUT,
-    File,
     Manifest,
     SampleLayout,
     TableLayout,
 )
 from synod.datasets.content.options import ReadOptions, is_parsed_type
-from synod.datasets.content.storage.listing import abbreviate
 from synod.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
+from synod.filestore.errors import MissingLibrary, NotATable
+from synod.filestore.files import File
+from synod.filestore.listing import abbreviate
 
 WARNINGS_MAX: Final = 20
 CARD_BYTES_MAX: Final = 4 << 20

@@ -15,10 +15,11 @@ from msgspec.structs import replace
 from replica.extras import extra
 from synod.datasets.content.layouts.class_directories import ClassLabels
 from synod.datasets.content.layouts.file_references import resolve_references
-from synod.datasets.content.manifest import VALUE_RULES, File, Manifest, SampleLayout
+from synod.datasets.content.manifest import VALUE_RULES, Manifest, SampleLayout
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
 from synod.datasets.content.samples import FileSamples, Rows, Transform
+from synod.filestore.files import File
 
 
 class LabelledFiles(FileSamples):

@@ -9,14 +9,15 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from synod.datasets.content.connectors.registry import FileWarn
-from synod.datasets.content.errors import MissingLibrary, NotATable
 from synod.datasets.content.layouts.class_directories import find_classes
 from synod.datasets.content.layouts.companions import Pairing, pair_files
 from synod.datasets.content.layouts.sample_discovery import is_media
 from synod.datasets.content.layouts.split_lists import MediaIndex, find_lists
 from synod.datasets.content.layouts.splits import Splits, splits_above_classes
-from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.manifest import Manifest, SampleLayout
 from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from synod.filestore.errors import MissingLibrary, NotATable
+from synod.filestore.files import File
 
 LIST_ADVICE: Final = (
     "publish the files' relative paths with --kind split, and package that with the data set; or set format to read "

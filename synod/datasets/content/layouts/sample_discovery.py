@@ -9,13 +9,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from synod.datasets.content.connectors.registry import FileWarn
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.layouts.class_directories import find_classes
 from synod.datasets.content.layouts.companions import are_kinds
 from synod.datasets.content.layouts.file_references import resolve_references
 from synod.datasets.content.layouts.splits import Splits
-from synod.datasets.content.manifest import File, Manifest, SampleLayout
+from synod.datasets.content.manifest import Manifest, SampleLayout
 from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
+from synod.filestore.errors import NotATable
+from synod.filestore.files import File
 
 _MEDIA: Final = re.compile(
     r"a?png|jpe?g|jpe|jfif|jp2|j2k|gif|bmp|tiff?|webp|avif|hei[cf]|p[bgnp]m|ico|tga|pcx|psd|dds|fits|dcm|nii|pdf"

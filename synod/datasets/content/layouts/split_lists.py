@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from synod.datasets.content.connectors.registry import FileWarn
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.layouts.splits import KEYWORDS, Splits, is_named_as_split, names_split
 from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from synod.filestore.errors import NotATable
 
 _ID_COLUMN: Final = re.compile(r"(?i)id|(?:image|img|file|photo|audio|video|clip)[ _]?(?:id|name)?|f?name")
 """Numbers name files only in such a column. A class number would match ``1.png`` too."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from replica.extras import extra
-from synod.datasets.content.errors import NotATable
+from synod.filestore.errors import NotATable
 
 Splits = dict[str, list[str]]
 """File names by split."""

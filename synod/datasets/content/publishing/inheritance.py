@@ -12,10 +12,11 @@ import msgspec
 
 from replica.text.plurals import counted
 from synod.datasets.content.data import Data
-from synod.datasets.content.errors import ContentError, NotATable, WrongKey
-from synod.datasets.content.manifest import MANIFEST, File, Manifest
+from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
 from synod.datasets.interfaces import Artifact
+from synod.filestore.errors import ContentError, NotATable, WrongKey
+from synod.filestore.files import File
 
 _log = logging.getLogger("synod.datasets")
 

@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import (
+from synod.datasets.content.layouts.discovery import describe
+from synod.datasets.content.manifest import MANIFEST, Manifest
+from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.content.reading.block_fetcher import BlockFetcher
+from synod.datasets.content.reading.file_reader import FileReader
+from synod.filestore.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
+from synod.filestore.errors import (
     AccessDenied,
     ContentError,
     NoData,
@@ -25,22 +31,17 @@ from synod.datasets.content.errors import (
     WrongKey,
     warn_about,
 )
-from synod.datasets.content.layouts.discovery import describe
-from synod.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
-from synod.datasets.content.options import ReadOptions, read_options
-from synod.datasets.content.publishing.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
-from synod.datasets.content.publishing.file_store import (
+from synod.filestore.file_store import (
     store_file,
     store_files,
     store_manifest,
     unique_name,
     write_errors,
 )
-from synod.datasets.content.reading.block_fetcher import BlockFetcher
-from synod.datasets.content.reading.file_reader import FileReader
-from synod.datasets.content.storage.listing import check_name, list_files
-from synod.datasets.content.storage.remote import stat
-from synod.datasets.content.storage.sources import (
+from synod.filestore.files import File, combined_digest
+from synod.filestore.listing import check_name, list_files
+from synod.filestore.remote import stat
+from synod.filestore.sources import (
     LOCATION_VARIABLE,
     Source,
     absolute_uri,

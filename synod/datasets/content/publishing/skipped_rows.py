@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from synod.datasets.content.delimited.detection import SAMPLE_LINES
 from synod.datasets.content.delimited.dialect import Dialect, open_lines, parse
 from synod.datasets.content.delimited.headers import Row, is_evident_data
-from synod.datasets.content.manifest import File, Manifest
+from synod.datasets.content.manifest import Manifest
 from synod.datasets.content.tables.formats import TableFile
 from synod.datasets.content.tables.workbooks import Sheet
 from synod.datasets.simple_csv import count_filled
+from synod.filestore.files import File
 
 
 @dataclass(frozen=True, slots=True)

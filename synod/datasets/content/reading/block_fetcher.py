@@ -9,10 +9,10 @@ from typing import Final
 import msgspec
 
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import Changed, ContentError
-from synod.datasets.content.manifest import Block, File, pack_blocks
-from synod.datasets.content.publishing.chunker import split_into_blocks
-from synod.datasets.content.storage.sources import RangesUnsupported, Source, file_name
+from synod.filestore.chunker import split_into_blocks
+from synod.filestore.errors import Changed, ContentError
+from synod.filestore.files import Block, File, pack_blocks
+from synod.filestore.sources import RangesUnsupported, Source, file_name
 
 DEFAULT_TARGET_BYTES: Final = 4 << 20
 """The target block size for a file of unknown length."""

@@ -29,12 +29,12 @@ from msgspec.structs import replace
 from replica.files.file_locks import lock_if_supported
 from replica.text.asset_names import split_name, without_version
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import UnsafeName, WriteFailed
-from synod.datasets.content.manifest import File
-from synod.datasets.content.publishing.digests import matches
-from synod.datasets.content.publishing.file_store import set_executable
-from synod.datasets.content.storage.listing import RESERVED_PREFIX, abbreviate, check_name
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.digests import matches
+from synod.filestore.errors import UnsafeName, WriteFailed
+from synod.filestore.file_store import set_executable
+from synod.filestore.files import File
+from synod.filestore.listing import RESERVED_PREFIX, abbreviate, check_name
+from synod.filestore.sources import Source
 
 RECEIPT_ATTRIBUTE: Final = "user.synod.receipt.1"
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}download-"

@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from synod.datasets.content.manifest import File
-from synod.datasets.content.publishing.digests import ProgressMeter, for_each
-from synod.datasets.content.publishing.file_store import write_errors
 from synod.datasets.content.reading.download_target import CacheTarget, UserTarget, staging_directory
 from synod.datasets.content.reading.fileset import FileSet
+from synod.filestore.digests import ProgressMeter, for_each
+from synod.filestore.file_store import write_errors
+from synod.filestore.files import File
 
 SMALL_FILE_BYTES: Final = 8 << 20
 """Files up to this size are fetched concurrently. Larger ones are fetched one by one, with concurrent blocks."""

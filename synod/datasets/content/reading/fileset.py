@@ -10,12 +10,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from synod.datasets.content.cache import Cache
-from synod.datasets.content.errors import NoData, Unchecked
-from synod.datasets.content.manifest import MANIFEST, File, Manifest
+from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.reading.block_fetcher import BlockFetcher, index_file
 from synod.datasets.content.reading.file_reader import FileReader
-from synod.datasets.content.storage.listing import check_name
-from synod.datasets.content.storage.sources import Source, file_name, names_directory
+from synod.filestore.errors import NoData, Unchecked
+from synod.filestore.files import File
+from synod.filestore.listing import check_name
+from synod.filestore.sources import Source, file_name, names_directory
 
 
 def manifest_directory(uri: str, stub: Manifest) -> str:

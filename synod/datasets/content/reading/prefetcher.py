@@ -9,10 +9,10 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from synod.datasets.content.manifest import File
 from synod.datasets.content.reading.block_fetcher import BlockFetcher
 from synod.datasets.content.reading.file_reader import FileReader
 from synod.datasets.content.reading.fileset import FileSet
+from synod.filestore.files import File
 
 THREADS: Final = 16
 FILES_MAX: Final = 64

@@ -18,9 +18,9 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 
 from replica.client.transport.tls import is_loopback
-from synod.datasets.content.errors import AccessDenied, Changed, ContentError, NoData, Unavailable
-from synod.datasets.content.storage.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS, HttpConnections, Reply
-from synod.datasets.content.storage.http_proxy import proxy_hint
+from synod.filestore.errors import AccessDenied, Changed, ContentError, NoData, Unavailable
+from synod.filestore.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS, HttpConnections, Reply
+from synod.filestore.http_proxy import proxy_hint
 
 API: Final = "/api/synod/files/"
 

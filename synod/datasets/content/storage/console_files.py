@@ -20,10 +20,10 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from replica.access.passwords import environment_token
-from synod.datasets.content.errors import NoData
 from synod.datasets.content.storage.console_client import ConsoleClient, ConsoleRoute
-from synod.datasets.content.storage.drivers import is_managed
-from synod.datasets.content.storage.http_connections import NETWORK_ERRORS
+from synod.filestore.drivers import is_managed
+from synod.filestore.errors import NoData
+from synod.filestore.http_connections import NETWORK_ERRORS
 
 LIST_TIMEOUT_S: Final = 1800.0
 """A listing may cover all files of a store."""

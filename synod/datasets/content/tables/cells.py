@@ -16,11 +16,11 @@ from replica.files.scratch_files import scratch_file
 from synod.datasets.content.connectors.registry import FormatConnector, connector_class
 from synod.datasets.content.delimited.detection import detect
 from synod.datasets.content.delimited.dialect import read_rows
-from synod.datasets.content.errors import ContentError, NotATable
 from synod.datasets.content.options import ReadOptions, Warn
-from synod.datasets.content.storage.sources import Source, file_name
 from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 from synod.datasets.content.tables.workbooks import Sheet
+from synod.filestore.errors import ContentError, NotATable
+from synod.filestore.sources import Source, file_name
 
 _FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
 """How the names of Arrow's types of fractional numbers begin."""
@@ -96,7 +96,7 @@ def _require_declared_types(file: TableFile, path: str, options: ReadOptions) ->
     with extra("data"):
         from synod.datasets.content.connectors.type_inference import MISFIT_ADVICE
         from synod.datasets.content.layouts.discovery import describe
-        from synod.datasets.content.manifest import File
+        from synod.filestore.files import File
 
     def open_file(_: File) -> Any:
         return open(path, "rb")

@@ -16,10 +16,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from synod.datasets.content.errors import ContentError, warn_about
 from synod.datasets.content.tables import discrete_values
 from synod.datasets.content.tables.discrete_values import RELATIONS, family_of, is_discrete, is_number, to_steps
 from synod.datasets.content.tables.values import is_narrow_float, is_text, round_to_type, value_type
+from synod.filestore.errors import ContentError, warn_about
 
 
 def column_of(name: Any, field: Any) -> Any:

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
-from synod.datasets.content.errors import ContentError, warn_about
 from synod.datasets.content.tables.date_order import DateTerm, date_terms
 from synod.datasets.content.tables.discrete_values import RELATIONS
 from synod.datasets.content.tables.filter_values import column_of, compare, read_members
 from synod.datasets.content.tables.values import describe_unordered, is_ordered, is_text, value_type
+from synod.filestore.errors import ContentError, warn_about
 
 Categories = Callable[[str], tuple[Any, ...]]
 """Returns the `category_order` of a column."""

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import IO, Any, Final
 
 from replica.extras import extra
-from synod.datasets.content.errors import ContentError, NotATable
+from synod.filestore.errors import ContentError, NotATable
 
 SUFFIXES: Final = {
     **dict.fromkeys(("csv", "tsv", "tab", "psv", "txt"), "csv"),

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
 from synod.datasets.content.connectors.schemas import without_views
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 
 
 def to_arrow_table(data: Any) -> Any:

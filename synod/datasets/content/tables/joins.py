@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.text.asset_names import part_name
-from synod.datasets.content.errors import WrongKey
+from synod.filestore.errors import WrongKey
 
 SPLIT_COLUMNS: Final = ("split", "part", "partition", "subset", "set", "fold")
 """In a split with several columns besides its key, the first of these names each sample's split."""

@@ -16,10 +16,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.text.asset_names import part_name
-from synod.datasets.content.errors import ContentError, WrongKey, warn_about
 from synod.datasets.content.manifest import MANIFEST, PATH, Manifest
 from synod.datasets.content.tables.joins import JoinedTable
 from synod.datasets.interfaces import ANNOTATION, SPLIT, is_report
+from synod.filestore.errors import ContentError, WrongKey, warn_about
 
 if TYPE_CHECKING:
     from synod.datasets.content.tables.table import Table

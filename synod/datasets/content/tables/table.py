@@ -16,10 +16,9 @@ from synod.datasets.content.connectors.parsed_types import DECIMAL_MARKS
 from synod.datasets.content.connectors.registry import FileWarn, connector_class
 from synod.datasets.content.connectors.schemas import conform, make_batch, without_views
 from synod.datasets.content.connectors.type_inference import COMMA
-from synod.datasets.content.errors import NotATable, warn_about
 from synod.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
 from synod.datasets.content.layouts.partitions import partition_values
-from synod.datasets.content.manifest import CORRECTED_LAYOUT, PATH, File, Manifest
+from synod.datasets.content.manifest import CORRECTED_LAYOUT, PATH, Manifest
 from synod.datasets.content.tables.declared_types import (
     DeclarationCheck,
     arrow_type,
@@ -31,6 +30,8 @@ from synod.datasets.content.tables.filters import Condition, filter_batch, has_p
 from synod.datasets.content.tables.formats import Meter, TableFile
 from synod.datasets.content.tables.type_advice import text_column_warnings
 from synod.datasets.content.tables.values import category_order
+from synod.filestore.errors import NotATable, warn_about
+from synod.filestore.files import File
 
 
 class Table:

@@ -15,12 +15,12 @@ from typing import Any, Final
 from replica.extras import extra
 from synod.datasets.content.delimited.detection import SAMPLE_LINES
 from synod.datasets.content.delimited.headers import fill_names, find_header
-from synod.datasets.content.errors import NotATable
 from synod.datasets.content.options import ReadOptions, Warn
 from synod.datasets.content.tables.formats import TableFile
 from synod.datasets.content.tables.sheet_size import load_sheet, measure_sheet
 from synod.datasets.missing_values import MISSING
 from synod.datasets.non_data_rows import describe_non_data_row
+from synod.filestore.errors import NotATable
 
 _UNCALCULATED: Final = re.compile(rb'<c (?![^<>]*t="str")[^<>]*><f[^<>]*>[^<>]*</f>(?:<v ?/>|<v></v>)?</c>')
 """A cell of the type ``str`` is left out, because its formula may have given an empty text."""

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from replica.text.asset_names import split_name
-from synod.datasets.content.storage.drivers import is_chained
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.drivers import is_chained
+from synod.filestore.sources import local_path
 from synod.metadata.mlflow.errors import MlflowError, invalid
 from synod.metadata.mlflow.models.entities import ModelVersion
 from synod.metadata.mlflow.models.logged import LoggedModelStore

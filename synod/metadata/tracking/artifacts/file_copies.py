@@ -92,9 +92,9 @@ class FileCopies:
 def _copy_all(source: Path, copy: Path) -> int:
     """Copy a file or directory durably, and return its size. Digests are left to the upload."""
     from synod.datasets.content import Changed
-    from synod.datasets.content.publishing.file_store import FSYNC_FILES_MAX, set_executable
-    from synod.datasets.content.storage.listing import Listing, check_name, list_files
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.file_store import FSYNC_FILES_MAX, set_executable
+    from synod.filestore.listing import Listing, check_name, list_files
+    from synod.filestore.sources import Source
 
     if source.is_dir():
         listing = list_files(Source(str(source), path=str(source)), hidden=True)

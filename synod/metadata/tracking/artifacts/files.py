@@ -50,7 +50,7 @@ class StorageUnreachable(UploadFailed):
 def validate_artifact_name(name: object) -> str:
     """Check that a name is a relative path within its directory. Raises `InvalidValue`."""
     from synod.datasets.content import ContentError
-    from synod.datasets.content.storage.listing import check_name
+    from synod.filestore.listing import check_name
 
     found = validate_name("the name of an artifact", name)
     try:
@@ -115,7 +115,7 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
 
 def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if the storage answers a request that does not depend on the file."""
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.sources import Source
 
     if (source := Source(location, options)).console is not None:
         return False  # its driver has tried them all
@@ -130,7 +130,7 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
     from synod.datasets.content import NoData
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.sources import Source
 
     try:
         if (source := Source(uri, options)).path is not None:  # which needs no fsspec

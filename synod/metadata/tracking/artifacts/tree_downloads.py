@@ -42,8 +42,8 @@ from synod.metadata.space.released import read_deleted
 from synod.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
-    from synod.datasets.content.manifest import File
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.files import File
+    from synod.filestore.sources import Source
 
 
 class TreeSelection(NamedTuple):
@@ -109,9 +109,9 @@ class TreeSelector:
 
     async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
-        from synod.datasets.content.errors import ContentError
-        from synod.datasets.content.storage.drivers import is_chained
-        from synod.datasets.content.storage.sources import Source, is_web
+        from synod.filestore.drivers import is_chained
+        from synod.filestore.errors import ContentError
+        from synod.filestore.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
         if not is_layer or ".." in unquote(uri).split("/") or is_chained(uri) or is_web(uri):
@@ -134,7 +134,7 @@ class TreeSelector:
             return {}
 
     async def _list_unrecorded(self, directory: Source, path: str, files: Container[str]) -> dict[str, Source]:
-        from synod.datasets.content.errors import AccessDenied
+        from synod.filestore.errors import AccessDenied
 
         if self.may_list is not None and not await self.may_list(directory):
             return {}
@@ -157,8 +157,8 @@ def _visible(uploads: Iterable[Artifact], path: str) -> list[Artifact]:
 
 
 def _list_names(directory: Source, path: str) -> list[str]:
-    from synod.datasets.content.errors import NoData
-    from synod.datasets.content.storage.listing import list_files
+    from synod.filestore.errors import NoData
+    from synod.filestore.listing import list_files
     from synod.metadata.assets.stored_files import stat
 
     top = directory.child(path) if path else directory
@@ -174,9 +174,9 @@ def list_selection(
 ) -> tuple[dict[str, File], dict[str, Source]]:
     """Return the files of a selection and their sources, by name; a single file has an empty one. Blocks."""
     from synod.datasets.content.cache import Cache
-    from synod.datasets.content.publishing.digests import digest_file, for_each
     from synod.datasets.content.reading.fileset import FileSet
-    from synod.datasets.content.storage.sources import Source
+    from synod.filestore.digests import digest_file, for_each
+    from synod.filestore.sources import Source
 
     cache = Cache()
 
@@ -208,10 +208,10 @@ def with_digests(artifact: Artifact, options: Mapping[str, Any] | None) -> Artif
     manifest. Those files are taken as they are now; all others must match the manifest.
     """
     from synod.datasets.content.cache import Cache
-    from synod.datasets.content.errors import Changed, NoData
     from synod.datasets.content.manifest import Manifest
     from synod.datasets.content.reading.fileset import FileSet
     from synod.datasets.content.transfer import describe
+    from synod.filestore.errors import Changed, NoData
 
     is_logged = artifact.uri and (artifact.type == FILE_TYPE or lists_files(artifact))
     if artifact.digest or not (is_logged or DETAILS_PROPERTY in artifact.custom):

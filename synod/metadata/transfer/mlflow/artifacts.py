@@ -10,9 +10,9 @@ from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
-from synod.datasets.content.errors import ContentError, NoData, UnsafeName
-from synod.datasets.content.storage.listing import list_files
-from synod.datasets.content.storage.sources import Source, absolute_uri
+from synod.filestore.errors import ContentError, NoData, UnsafeName
+from synod.filestore.listing import list_files
+from synod.filestore.sources import Source, absolute_uri
 from synod.metadata.identifiers import PROXY
 from synod.metadata.model import Artifact
 from synod.metadata.storage.addresses import root_uri
@@ -25,7 +25,7 @@ from synod.metadata.uploads.locations import Locations, is_inside, proxied_path
 from synod.metadata.uploads.manifests import complete_manifest
 
 if TYPE_CHECKING:
-    from synod.datasets.content.manifest import File
+    from synod.filestore.files import File
 
 
 class _DirectoryNotFound(Exception):
@@ -118,8 +118,8 @@ class ArtifactCopier:
 
 def _copy_directory(origin: Source, target: Source, is_wanted: Callable[[str], bool]) -> tuple[list[File], int]:
     """Copy the files that the target lacks, and return all files and the number copied. Overwrites nothing."""
-    from synod.datasets.content.publishing.digests import ProgressMeter, digest_file
-    from synod.datasets.content.publishing.file_store import store_file
+    from synod.filestore.digests import ProgressMeter, digest_file
+    from synod.filestore.file_store import store_file
 
     if origin.path is not None and not os.path.exists(origin.path):
         raise _DirectoryNotFound

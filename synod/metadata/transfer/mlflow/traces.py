@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.client.errors import TooLarge
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.errors import InvalidValue
 from synod.metadata.space.traces import delete_traces
 from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS

@@ -35,7 +35,7 @@ def s3(s3_url, tmp_path, monkeypatch):
 
 @pytest.fixture
 def driver():
-    return pytest.importorskip("synod.datasets.content.storage.s3")
+    return pytest.importorskip("synod.filestore.s3")
 
 
 def test_no_part_is_held_in_memory_however_large(s3, driver, tmp_path, monkeypatch):
@@ -64,7 +64,7 @@ def test_a_part_that_the_driver_retries_is_sent_whole(driver, tmp_path, monkeypa
 
     monkeypatch.setattr(driver._FilePart, "read", read_and_fail_once)
     # Several ranges for a block.
-    monkeypatch.setattr("synod.datasets.content.publishing.chunker.TARGET_BYTES_MIN", 16 << 20)
+    monkeypatch.setattr("synod.filestore.chunker.TARGET_BYTES_MIN", 16 << 20)
     (path := tmp_path / "weights").write_bytes(random.Random(0).randbytes(20 << 20))
     stored = upload(path, f"s3://{BUCKET}/retried")
     assert not failures
@@ -82,7 +82,7 @@ def test_a_file_that_shrinks_leaves_neither_an_object_nor_parts(s3, driver, tmp_
 
 KILLED_MIDWAY = """
 import threading
-from synod.datasets.content.storage import s3
+from synod.filestore import s3
 
 s3.REQUESTS_PER_TRANSFER = 1
 returned, create_part = threading.Event(), s3._FilePart.__init__

@@ -17,7 +17,7 @@ import os, re, shutil, sys
 from contextlib import contextmanager
 from pathlib import Path
 import pandas, pyarrow, synod
-from synod.datasets.content.publishing import chunker
+from synod.filestore import chunker
 from synod.metadata.tracking.artifacts.files import fetch_files
 
 def megabytes(field):

@@ -14,7 +14,7 @@ from synod.console.artifacts.root import PendingFile
 from synod.console.mlflow import hashing, uploads, version_files
 from synod.datasets.content import Changed, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata, NotFound
 from synod.metadata.backup.api import backup, restore
 from synod.metadata.uploads import file_locks, manifests

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata, NotFound
 from synod.metadata.check import check
 from synod.metadata.mlflow import MlflowStore

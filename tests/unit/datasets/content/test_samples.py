@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from synod.datasets.content import Cache, Changed
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 
 pytestmark = pytest.mark.heavy
 

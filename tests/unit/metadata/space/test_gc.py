@@ -8,7 +8,7 @@ import pytest
 from replica.client import connect_async
 from replica.files.atomic_files import AtomicFile
 from synod.datasets.content import upload
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata, InvalidValue, WrongState
 from synod.metadata.check import check
 from synod.metadata.model import now_ms

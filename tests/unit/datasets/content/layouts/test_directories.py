@@ -10,7 +10,7 @@ import pyarrow.dataset as ds
 import pytest
 
 from synod.datasets.content import ContentError, DataWarning, NoData, NotATable, manifest
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore.sources import local_path
 
 pytestmark = pytest.mark.heavy
 

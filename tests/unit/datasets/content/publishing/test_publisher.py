@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from synod.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey
-from synod.datasets.content.storage import listing
+from synod.filestore import listing
 from synod.metadata import InvalidValue
 
 pytestmark = pytest.mark.heavy

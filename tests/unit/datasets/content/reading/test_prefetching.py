@@ -6,7 +6,7 @@ import pytest
 
 from synod.datasets.content import Changed
 from synod.datasets.content.reading import prefetcher
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.sources import Source
 
 pytestmark = pytest.mark.heavy
 

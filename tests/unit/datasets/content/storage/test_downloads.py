@@ -16,8 +16,8 @@ from fsspec.implementations.memory import MemoryFileSystem
 import synod
 from synod.datasets.content import Cache, NoData, WriteFailed, download, upload
 from synod.datasets.content.reading.download_target import staging_directory
-from synod.datasets.content.storage.listing import list_files
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.listing import list_files
+from synod.filestore.sources import Source
 from tests.support.file_names import contents, make
 from tests.support.releases import RELEASE_0_10, environment_of, released_sources
 

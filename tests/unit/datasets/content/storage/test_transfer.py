@@ -20,8 +20,8 @@ from synod.datasets.content import (
     upload,
 )
 from synod.datasets.content.manifest import MANIFEST
-from synod.datasets.content.storage import sources
-from synod.datasets.content.storage.sources import local_path
+from synod.filestore import sources
+from synod.filestore.sources import local_path
 from tests.support.file_names import contents, make
 
 pytestmark = pytest.mark.heavy

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Protocol, TypeVar
 
-from synod.datasets.content.manifest import File, pack_blocks
-from synod.datasets.content.publishing.chunker import split_into_blocks, target_block_size
-from synod.datasets.content.storage.sources import REQUEST_BYTES, Source
+from synod.filestore.chunker import split_into_blocks, target_block_size
+from synod.filestore.files import File, pack_blocks
+from synod.filestore.sources import REQUEST_BYTES, Source
 
 T = TypeVar("T")
 R = TypeVar("R")

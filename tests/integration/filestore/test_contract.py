@@ -11,9 +11,9 @@ import synod
 from replica.client import connect_async
 from synod.console import Settings, create_app
 from synod.datasets.content import AccessDenied, Unavailable, WriteFailed, download, upload
-from synod.datasets.content.storage.listing import list_files
-from synod.datasets.content.storage.sources import Source
 from synod.datasets.content.transfer import describe
+from synod.filestore.listing import list_files
+from synod.filestore.sources import Source
 from synod.metadata import AsyncMetadata
 from synod.metadata.backup import api as backups
 from synod.metadata.storage.file_paths import upload_directory

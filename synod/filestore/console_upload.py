@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from synod.datasets.content.errors import Changed, ContentError, NoData, Unavailable
-from synod.datasets.content.manifest import File
-from synod.datasets.content.publishing.digests import ProgressMeter, for_each, matches
-from synod.datasets.content.storage.console_driver import ConsoleDriver
-from synod.datasets.content.storage.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
-from synod.datasets.content.storage.sources import STREAM_BYTES, Source
+from synod.filestore.console_driver import ConsoleDriver
+from synod.filestore.digests import ProgressMeter, for_each, matches
+from synod.filestore.errors import Changed, ContentError, NoData, Unavailable
+from synod.filestore.files import File
+from synod.filestore.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
+from synod.filestore.sources import STREAM_BYTES, Source
 
 PART_BYTES: Final = 16 << 20
 """The smallest part. A file that has only one goes through the console, which takes fewer requests."""

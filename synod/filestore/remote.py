@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-from synod.datasets.content.errors import AccessDenied, NoData, WriteFailed
-from synod.datasets.content.publishing.digests import for_each
-from synod.datasets.content.storage.sources import REQUEST_BYTES, Source
+from synod.filestore.digests import for_each
+from synod.filestore.errors import AccessDenied, NoData, WriteFailed
+from synod.filestore.sources import REQUEST_BYTES, Source
 
 Info: TypeAlias = dict[str, Any]
 """The ``name``, ``type`` and ``size`` of a file or directory, and whatever else its driver reports."""

@@ -10,12 +10,13 @@ from typing import Final
 
 from replica.files.atomic_files import AtomicFile
 from replica.files.scratch_files import scratch_file
-from synod.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
-from synod.datasets.content.manifest import File, Manifest
-from synod.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches, metered
-from synod.datasets.content.storage.listing import RESERVED_PREFIX
-from synod.datasets.content.storage.remote import put_file, remove_file
-from synod.datasets.content.storage.sources import Source, is_web
+from synod.datasets.content.manifest import Manifest
+from synod.filestore.digests import ProgressMeter, digest_file, for_each, matches, metered
+from synod.filestore.errors import Changed, ContentError, NoData, WriteFailed
+from synod.filestore.files import File
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.remote import put_file, remove_file
+from synod.filestore.sources import Source, is_web
 
 MKDIR_ATTEMPTS: Final = 8
 
@@ -73,7 +74,7 @@ def store_file(
             if file.executable:
                 set_executable(target.path, executable=True)
         elif target.console is not None:
-            from synod.datasets.content.publishing.console_upload import ConsoleUpload
+            from synod.filestore.console_upload import ConsoleUpload
 
             ConsoleUpload(target.console, target.filesystem()[1], origin, file, meter).run()
         else:

@@ -18,11 +18,11 @@ from urllib.parse import quote, unquote, urlsplit
 
 from replica.extras import install_command
 from replica.system.platforms import native_path
-from synod.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
-from synod.datasets.content.storage.drivers import resolve
+from synod.filestore.drivers import resolve
+from synod.filestore.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 
 if TYPE_CHECKING:
-    from synod.datasets.content.storage.console_driver import ConsoleDriver
+    from synod.filestore.console_driver import ConsoleDriver
 
 T = TypeVar("T")
 

@@ -29,7 +29,7 @@ def storage(request, tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_ARTIFACTS", found.url)
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
-    monkeypatch.setattr("synod.datasets.content.storage.sources.BACKOFF_INITIAL_S", 0.001)
+    monkeypatch.setattr("synod.filestore.sources.BACKOFF_INITIAL_S", 0.001)
     yield found
     if found.server is not None:
         found.server.refuse = lambda _request: None

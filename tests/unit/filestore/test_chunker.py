@@ -5,7 +5,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from synod.datasets.content.publishing.chunker import TARGET_BYTES_MIN, split_into_blocks, target_block_size
+from synod.filestore.chunker import TARGET_BYTES_MIN, split_into_blocks, target_block_size
 
 
 def split(content, target=1024, read_size=1000):

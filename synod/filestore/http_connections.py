@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
-from synod.datasets.content.errors import ContentError
-from synod.datasets.content.storage.http_proxy import Proxy, proxy_for
+from synod.filestore.errors import ContentError
+from synod.filestore.http_proxy import Proxy, proxy_for
 
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0

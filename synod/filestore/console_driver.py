@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from synod.datasets.content.storage.http_connections import HttpConnections
+from synod.filestore.http_connections import HttpConnections
 
 
 class ConsoleDriver(Protocol):

@@ -56,14 +56,14 @@ def resolve(uri: str, options: Mapping[str, Any], *, literal: bool) -> tuple[Any
     if scheme in {"gcs", "gs"}:
         options = {"cache_type": "readahead", **options}  # by default, each open file prefetches up to 256 MiB
     if scheme in {"s3", "s3a"} and fsspec.get_filesystem_class(scheme).__module__ == "s3fs.core":
-        from synod.datasets.content.storage.s3 import StreamingS3FileSystem
+        from synod.filestore.s3 import StreamingS3FileSystem
 
         flat = {**options.get(scheme, {}), **{name: value for name, value in options.items() if name != scheme}}
         return StreamingS3FileSystem(**flat), uri.partition("://")[2].rstrip("/")
     escaped = _SYNTAX.sub(lambda match: f"%{ord(match[0]):04x}", parts["path"])
     system, path = fsspec.core.url_to_fs(parts["origin"] + escaped, **options)
     if type(system).__module__ == "adlfs.spec":
-        from synod.datasets.content.storage.azure import LiteralAzureFileSystem
+        from synod.filestore.azure import LiteralAzureFileSystem
 
         system = LiteralAzureFileSystem.like(system)
     system.invalidate_cache()

@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Final
 
 from replica.extras import extra
-from synod.datasets.content.manifest import Block
+from synod.filestore.files import Block
 
 TARGET_BYTES_MIN: Final = 1 << 20
 TARGET_BYTES_MAX: Final = 32 << 20

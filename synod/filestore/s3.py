@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final
 from fsspec.callbacks import NoOpCallback
 from s3fs import S3FileSystem
 
-from synod.datasets.content.errors import Changed, WriteFailed
+from synod.filestore.errors import Changed, WriteFailed
 
 SINGLE_PUT_BYTES_MAX: Final = 4 << 20
 PART_BYTES_MIN: Final = 16 << 20

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from replica.files.atomic_files import TEMPORARY_PREFIX
-from synod.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
-from synod.datasets.content.storage.remote import find_files
-from synod.datasets.content.storage.sources import Source
+from synod.filestore.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
+from synod.filestore.remote import find_files
+from synod.filestore.sources import Source
 
 FILES_MAX: Final = 1_000_000
 

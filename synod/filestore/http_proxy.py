@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from replica.client.transport.tls import is_loopback
-from synod.datasets.content.errors import ContentError
+from synod.filestore.errors import ContentError
 
 PROXY_VARIABLE: Final = "SYNOD_USE_PROXY"
 
