@@ -8,11 +8,11 @@ import pytest
 from synod.metadata.homes import IMPLICIT_ROLE
 from synod.metadata.lifecycle.moves import MoveIntent
 from synod.metadata.lifecycle.records import Attempt, Begin
+from synod.metadata.mlflow.importer.baselines import Baseline, hash_file
+from synod.metadata.mlflow.importer.copies.marks import STORE_TAG, UID_TAG, ExportRecord, hash_value
 from synod.metadata.storage.audit_records import decode_audit_record
 from synod.metadata.storage.keys import Keys
 from synod.metadata.traces.model import TraceRecord
-from synod.metadata.transfer.mlflow.baselines import Baseline, hash_file
-from synod.metadata.transfer.mlflow.copies.marks import STORE_TAG, UID_TAG, ExportRecord, hash_value
 
 SAMPLE = msgspec.json.decode((Path(__file__).parent / "metadata/moves-1.json").read_bytes())
 
@@ -30,7 +30,7 @@ def test_a_moved_trace_names_the_experiment_of_its_client():
 
 def test_both_formats_of_the_tag_on_exported_files_are_read(monkeypatch):
     monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
-    marks = pytest.importorskip("synod.metadata.to_mlflow.files").FilesMark
+    marks = pytest.importorskip("synod.metadata.mlflow.exporter.files").FilesMark
     assert [marks.parse(tag) for tag in SAMPLE["files tags"]] == [("5d41", False, []), ("5d41", True, ["7d79"])]
 
 

@@ -5,7 +5,7 @@ import itertools
 import re
 from pathlib import Path
 
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.artifacts.tree_downloads import TreeSelector
 from tests.support.mlflow_routes import API, FILES

@@ -5,7 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from synod.datasets.content import Cache, download
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 
 
 def contents(root):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from synod.console.mlflow.webhooks.routes import WebhookRoutes
-from synod.metadata.mlflow.models.events import EVENT_FIELDS
+from synod.metadata.mlflow.api.models.events import EVENT_FIELDS
 from tests.support.mlflow_routes import API
 from tests.support.nodes import eventually
 

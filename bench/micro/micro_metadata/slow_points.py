@@ -16,8 +16,8 @@ from replica.client import connect_async
 from replica.system.children import python_command
 from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.model import RUN_TYPE, now_ms
 from synod.metadata.storage.keys import LAYOUT, LAYOUT_2
 

@@ -201,9 +201,9 @@ def import_command(
     changed or deleted there, unless it was changed here too.
     """
     from synod.metadata import AsyncMetadata
+    from synod.metadata.mlflow.importer.pipeline import MlflowSource, import_mlflow, read_mlflow
     from synod.metadata.traces.store import open_traces
     from synod.metadata.transfer import TransferFileError, import_records
-    from synod.metadata.transfer.from_mlflow import MlflowSource, import_mlflow, read_mlflow
     from synod.metadata.transfer.tensorboard.job import import_tensorboard
 
     records: Iterator[SourceRecord] | MlflowSource | Path

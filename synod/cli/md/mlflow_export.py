@@ -49,7 +49,7 @@ def export_to_server(
         os.environ.setdefault(name, value)
     try:
         with extra("mlflow"):
-            from synod.metadata.to_mlflow.job import ExportStopped, export_to_mlflow
+            from synod.metadata.mlflow.exporter.job import ExportStopped, export_to_mlflow
     except MissingExtra as error:
         fail(str(error), FAILED)
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
@@ -91,8 +91,8 @@ def export_to_server(
 def _withhold_synod_credentials(metadata: Metadata, url: str) -> None:
     """Remove the variables from which MLflow's client would send a credential of this store to another server."""
     from replica.client.artifact_roots import RootRecord
+    from synod.metadata.mlflow.exporter.credentials import SECRETS, find_synod_secrets
     from synod.metadata.storage.artifact_root import consoles_of
-    from synod.metadata.to_mlflow.credentials import SECRETS, find_synod_secrets
 
     if not any(map(os.environ.get, SECRETS)):
         return

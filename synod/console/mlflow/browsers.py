@@ -6,7 +6,7 @@ from typing import Final
 
 from starlette.datastructures import Headers
 
-from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.api.errors import MlflowError
 
 _CODE_DESTINATIONS: Final = frozenset({"script", "worker", "sharedworker", "serviceworker", "style"})
 """An uploaded file has the console's origin, so the content security policy would let a page load it as code."""

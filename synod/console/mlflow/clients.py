@@ -18,8 +18,8 @@ from synod.console.auth.rights import Caller
 from synod.console.stores.callers import CallerKey, CallerPool
 from synod.console.web.middleware import SAFE_METHODS
 from synod.console.web.teams import team_of
-from synod.metadata.mlflow.errors import MlflowError
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError
+from synod.metadata.mlflow.api.store import MlflowStore
 
 
 def tokens_of(authorization: str) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.api.errors import MlflowError
 
 DEPTH_MAX: Final = 16
 """No request is nested more than five levels deep."""

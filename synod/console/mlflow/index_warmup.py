@@ -22,8 +22,8 @@ from synod.metadata.identifiers import mlflow_experiment_id
 from synod.metadata.index import engine
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.throttle import THROTTLE, Throttle
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError
 from synod.metadata.model import Context, is_deleted
 
 T = TypeVar("T")

@@ -14,8 +14,8 @@ from starlette.responses import Response
 from synod.console.mlflow.web_ui import UI_PATH
 from synod.console.pages.curve_data import COMPARED_MAX
 from synod.console.rendering import build_url, object_url, redirect, versions_url
-from synod.metadata.mlflow.errors import MlflowError, invalid, not_found
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
+from synod.metadata.mlflow.api.store import MlflowStore
 
 _RUN_IDS: Final = msgspec.json.Decoder(Annotated[list[str], msgspec.Meta(max_length=COMPARED_MAX)])
 

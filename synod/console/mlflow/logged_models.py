@@ -7,10 +7,10 @@ from typing import Annotated, Final, Literal, get_args
 import msgspec
 
 from synod.console.mlflow.endpoint import Endpoint
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Pair
-from synod.metadata.mlflow.models.entities import DatasetFilter, ModelOrder, ModelStatus
-from synod.metadata.mlflow.models.logged_search import PAGE_MODELS
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Pair
+from synod.metadata.mlflow.api.models.entities import DatasetFilter, ModelOrder, ModelStatus
+from synod.metadata.mlflow.api.models.logged_search import PAGE_MODELS
 
 
 class Create(msgspec.Struct):

@@ -17,9 +17,9 @@ from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.mlflow.endpoint import Endpoint
 from synod.console.mlflow.proxy import ArtifactProxy
 from synod.console.mlflow.uploads import DIGEST_WAIT_S
-from synod.metadata.mlflow.errors import invalid, not_found
-from synod.metadata.mlflow.store import MlflowStore
-from synod.metadata.mlflow.validation import require
+from synod.metadata.mlflow.api.errors import invalid, not_found
+from synod.metadata.mlflow.api.store import MlflowStore
+from synod.metadata.mlflow.api.validation import require
 
 if TYPE_CHECKING:
     from synod.console.artifacts.s3 import S3Transfers

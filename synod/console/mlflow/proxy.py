@@ -26,9 +26,9 @@ from synod.console.mlflow.version_downloads import check_listing, download_uri, 
 from synod.console.mlflow.version_files import create_version
 from synod.metadata import Artifact
 from synod.metadata.identifiers import PROXY
-from synod.metadata.mlflow.errors import invalid, not_found
-from synod.metadata.mlflow.models.run_models import RunModel, find_run_model
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import invalid, not_found
+from synod.metadata.mlflow.api.models.run_models import RunModel, find_run_model
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.space.released import read_deleted
 from synod.metadata.storage.file_paths import pinned_copy
 

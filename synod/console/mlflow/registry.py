@@ -7,9 +7,9 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from synod.console.mlflow.endpoint import Endpoint
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Pair
-from synod.metadata.mlflow.models.search import VERSIONS_MAX
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Pair
+from synod.metadata.mlflow.api.models.search import VERSIONS_MAX
 
 Required: TypeAlias = Annotated[str, msgspec.Meta(min_length=1)]
 

@@ -7,9 +7,9 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 from msgspec import Struct
 
 from synod.console.mlflow.endpoint import Endpoint
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair, Status, ViewType
-from synod.metadata.mlflow.history import BULK_POINTS_MAX, SAMPLE_POINTS_MAX
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair, Status, ViewType
+from synod.metadata.mlflow.api.history import BULK_POINTS_MAX, SAMPLE_POINTS_MAX
 
 PAGE_RESULTS: Final = 1000
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.api.errors import MlflowError
 
 FEATURES: Final = {
     "datasets": "evaluation data sets",

@@ -25,9 +25,9 @@ from synod.filestore.files import File
 from synod.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
 from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads
-from synod.metadata.mlflow.errors import invalid
-from synod.metadata.mlflow.models.sources import Source
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import invalid
+from synod.metadata.mlflow.api.models.sources import Source
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
 from synod.metadata.space.released import read_deleted
 from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory

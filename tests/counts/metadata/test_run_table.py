@@ -7,8 +7,8 @@ import pytest
 
 import synod
 from synod.metadata import AsyncMetadata
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric, Pair
 from synod.metadata.model import RUN_TYPE
 from synod.metadata.query import run_table
 from synod.metadata.storage import id_scan

@@ -18,7 +18,7 @@ from replica.wire.etcd import kv_pb2
 from synod.cli import main
 from synod.metadata.tracking.connections import CONNECTIONS
 from tests.support.etcd_tools import write_database
-from tests.unit.metadata.transfer import mlflow_sources
+from tests.unit.metadata.mlflow.importer import mlflow_sources
 
 FORMATS = Path(__file__).parents[2] / "formats"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import synod
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from tests.formats.origins.__main__ import ARTIFACTS, write_archive
 
 ARCHIVE = Path(__file__).with_name("3.tar.xz")

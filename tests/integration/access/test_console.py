@@ -12,7 +12,7 @@ from replica.access.passwords import password_token
 from replica.client import Unsupported, connect_async
 from replica.kv import operations as kv
 from synod.metadata import AsyncMetadata
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import FILE_TYPE
 from tests.integration.access import rules
 from tests.integration.access.support import add_user, authorization, console_client, post_form, sign_in_fields

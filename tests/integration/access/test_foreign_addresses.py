@@ -14,11 +14,11 @@ from synod.console.artifacts.root import ArtifactRoot
 from synod.datasets.content import ContentError
 from synod.metadata import Metadata
 from synod.metadata.errors import Protected
+from synod.metadata.mlflow.exporter.source import SourceStore
 from synod.metadata.objects.file_registry import Registration, Release
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.file_paths import confined_directory, parse_path, prefix_tag
 from synod.metadata.storage.keys import Keys
-from synod.metadata.to_mlflow.source import SourceStore
 from tests.integration.access.protected_team import protected_team
 from tests.support.file_site import read_tree
 from tests.support.nodes import shared_nodes
@@ -193,7 +193,7 @@ def test_an_export_sends_no_synod_token_to_another_server(protected, monkeypatch
         seen.append(os.environ.get("MLFLOW_TRACKING_TOKEN"))
         return MagicMock(failed=[], added={}, there={})
 
-    monkeypatch.setattr("synod.metadata.to_mlflow.job.export_to_mlflow", export)
+    monkeypatch.setattr("synod.metadata.mlflow.exporter.job.export_to_mlflow", export)
     url = f"{protected.site.url}/t/another" if target == "console" else "http://127.0.0.1:1"
     output = protected.writer.run(f"md export mlflow {url}")
     assert (seen, "is not sent" in output) == ([token if is_sent else None], not is_sent)

@@ -22,7 +22,7 @@ from tests.support.mlflow import mlflow_python, run_script
 from tests.support.mlflow_routes import FILES, NATIVE
 from tests.support.releases import LAST_AT_LEVEL_4, imitate_release, released_sources, run_cli
 from tests.support.s3 import BUCKET, s3_server
-from tests.unit.metadata.transfer.mlflow_sources import MORE, database
+from tests.unit.metadata.mlflow.importer.mlflow_sources import MORE, database
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 

@@ -5,12 +5,12 @@ import pytest
 from replica.access.passwords import password_token
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from tests.integration.access.support import add_user, authorization, console_client
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes
 from tests.support.space import contents
-from tests.unit.metadata.transfer.mlflow_sources import CHILD, MODEL, MORE, bring, database
+from tests.unit.metadata.mlflow.importer.mlflow_sources import CHILD, MODEL, MORE, bring, database
 
 pytestmark = pytest.mark.heavy
 
@@ -59,7 +59,7 @@ async def test_a_team_reads_what_was_imported_for_it(team, tmp_path, monkeypatch
     place, store = database(tmp_path / "db", MORE + changes), MlflowStore(team.md, str(team.root))
     if was_imported:
         with monkeypatch.context() as patch:
-            patch.setattr("synod.metadata.transfer.mlflow.artifacts.PREFIX", "a/")  # as release 0.4.0 copied them
+            patch.setattr("synod.metadata.mlflow.importer.artifacts.PREFIX", "a/")  # as release 0.4.0 copied them
             await bring(store, place, copy_artifacts=True)
         with pytest.raises(Refused, match="403"):
             await team.proxied(await team.uri(await store.runs.identify(CHILD)))

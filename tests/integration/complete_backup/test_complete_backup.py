@@ -23,7 +23,7 @@ from synod.complete_backup.snapshots import VERSION, CompleteBackups, CompleteSn
 from synod.metadata import Metadata
 from synod.metadata.backup import owners
 from synod.metadata.backup.repository import BackupError
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.artifact_root import RootLocator
 from synod.metadata.traces.model import Span, Trace, TraceInfo

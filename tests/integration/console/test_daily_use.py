@@ -5,7 +5,7 @@ import asyncio
 import httpx
 import pytest
 
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import is_deleted
 from tests.integration.console.support import BROWSER_MARKS, populate, served
 from tests.support.space import contents, train

@@ -39,7 +39,7 @@ def test_every_other_dependency_has_a_wheel(tmp_path, extras, architecture):
 def test_the_image_issues_certificates_and_has_the_drivers_of_s3_and_postgresql(image):
     run = ("run", "--rm", "--network=none")
     assert "console.pem" in engine(*run, image, "certs", "/data", "--server", "console")
-    imports = "import synod.filestore.s3, synod.metadata.transfer.mlflow.postgresql"
+    imports = "import synod.filestore.s3, synod.metadata.mlflow.importer.postgresql"
     engine(*run, "--entrypoint=python3", image, "-c", imports)
 
 

@@ -45,11 +45,11 @@ FEATURES = {
     "synod.filestore.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
     "synod.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
-    "synod.metadata.to_mlflow.job:": ("mlflow", "leave-for-mlflow"),
+    "synod.metadata.mlflow.exporter.job:": ("mlflow", "leave-for-mlflow"),
     "synod.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),
     "synod.metadata.tracking.artifacts.images:to_array": ("data", "media"),
     "synod.metadata.tracking.artifacts.media:encode_histogram": ("data", "media"),
-    "synod.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
+    "synod.metadata.mlflow.importer.postgresql:": ("postgresql", "import"),
     "synod.metadata.transfer.parquet:": ("data", "import"),
     "synod.metadata.transfer.tensorboard.job:": ("tensorboard", "media"),
 }

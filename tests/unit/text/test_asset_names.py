@@ -20,8 +20,8 @@ OTHER_SYNTAXES = {
     "replica/node/config/loading.py": "ADDRESS@REGION",
     "synod/metadata/tracking/capture/output_text.py": "a terminal's escape sequences",
     "synod/metadata/tracking/capture/redaction.py": "PASSWORD@HOST",
-    "synod/metadata/transfer/from_mlflow.py": "PASSWORD@HOST",
-    "synod/metadata/transfer/mlflow/postgresql_url.py": "PASSWORD@HOST",
+    "synod/metadata/mlflow/importer/pipeline.py": "PASSWORD@HOST",
+    "synod/metadata/mlflow/importer/postgresql_url.py": "PASSWORD@HOST",
 }
 
 

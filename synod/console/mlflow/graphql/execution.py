@@ -20,8 +20,8 @@ from graphql.pyutils import camel_to_snake
 from synod.console.mlflow import codec
 from synod.console.mlflow.endpoint import Endpoint
 from synod.console.mlflow.graphql.limits import parse_query
-from synod.metadata.mlflow.errors import MlflowError, invalid
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError, invalid
+from synod.metadata.mlflow.api.store import MlflowStore
 
 RUNS_MAX: Final = 1000
 VALUES_MAX: Final = 500_000

@@ -10,8 +10,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from synod.filestore.errors import ContentError
-from synod.metadata.mlflow.errors import MlflowError, invalid
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError, invalid
+from synod.metadata.mlflow.api.store import MlflowStore
 
 BODY_BYTES_MAX: Final = 32 << 20
 """Before and after decompression."""

@@ -15,9 +15,9 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
 from opentelemetry.proto.trace.v1 import trace_pb2
 
-from synod.metadata.mlflow.errors import MlflowError, invalid
-from synod.metadata.mlflow.traces.conventions import to_text, translate
-from synod.metadata.mlflow.traces.logger import SpanGroup
+from synod.metadata.mlflow.api.errors import MlflowError, invalid
+from synod.metadata.mlflow.api.traces.conventions import to_text, translate
+from synod.metadata.mlflow.api.traces.logger import SpanGroup
 from synod.metadata.traces.model import Span, SpanEvent, SpanLink, SpanStatus, parse_json
 
 SPANS_MAX: Final = 10_000

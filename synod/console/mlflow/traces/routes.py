@@ -14,13 +14,13 @@ from synod.console.artifacts.root import ArtifactRoot, check_path
 from synod.console.mlflow.endpoint import Endpoint
 from synod.console.mlflow.traces import messages
 from synod.console.mlflow.traces.messages import format_assessment, format_info, format_info_v2, format_span
-from synod.metadata.mlflow.entities import Pair
-from synod.metadata.mlflow.errors import invalid, not_found
-from synod.metadata.mlflow.store import MlflowStore
-from synod.metadata.mlflow.traces import assessments
-from synod.metadata.mlflow.traces.conventions import expected_spans
-from synod.metadata.mlflow.traces.logger import missing_trace, storable_tags
-from synod.metadata.mlflow.traces.metrics import MetricQuery, correlate, query_metrics
+from synod.metadata.mlflow.api.entities import Pair
+from synod.metadata.mlflow.api.errors import invalid, not_found
+from synod.metadata.mlflow.api.store import MlflowStore
+from synod.metadata.mlflow.api.traces import assessments
+from synod.metadata.mlflow.api.traces.conventions import expected_spans
+from synod.metadata.mlflow.api.traces.logger import missing_trace, storable_tags
+from synod.metadata.mlflow.api.traces.metrics import MetricQuery, correlate, query_metrics
 from synod.metadata.space.reports import Deletion
 from synod.metadata.space.traces import TraceDeleter
 from synod.metadata.storage.trace_keys import TIME_MS_MAX

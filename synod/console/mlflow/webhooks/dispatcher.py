@@ -22,8 +22,8 @@ from synod.console.mlflow.webhooks.targets import Targets
 from synod.console.mlflow.webhooks.worker import LOG, Worker
 from synod.console.settings import Settings
 from synod.metadata import AsyncMetadata, NotFound, WrongLayout
-from synod.metadata.mlflow.errors import MlflowError, invalid
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.errors import MlflowError, invalid
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.webhook_records import Webhook, webhook_prefix
 from synod.metadata.webhooks.definitions import WebhookStore

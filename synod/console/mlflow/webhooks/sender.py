@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import httpx
 
 from synod.console.mlflow.webhooks.targets import Target
-from synod.metadata.mlflow.models.events import Event
+from synod.metadata.mlflow.api.models.events import Event
 
 TIMEOUT_S: Final = 30.0
 """For a whole attempt, so that a receiver which trickles its response cannot prolong it."""

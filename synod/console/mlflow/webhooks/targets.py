@@ -10,7 +10,7 @@ import msgspec
 from replica.client.errors import InvalidArgument
 from synod.console.auth.key_file import KeyFile
 from synod.console.settings import Settings
-from synod.metadata.mlflow.errors import invalid
+from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.storage.webhook_records import Webhook
 
 URL_CHARACTERS_MAX: Final = 2000

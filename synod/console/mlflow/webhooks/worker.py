@@ -16,8 +16,8 @@ from replica.client import AsyncLock
 from replica.client.errors import InvalidArgument, SynodError
 from synod.console.mlflow.webhooks.sender import Answer, Sender
 from synod.console.mlflow.webhooks.targets import Targets
-from synod.metadata.mlflow.models.events import Event, Gap, RegistryEvents
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.models.events import Event, Gap, RegistryEvents
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
 from synod.metadata.storage.audit_records import StoredAuditRecord
 from synod.metadata.storage.webhook_records import Delivery, Webhook, WebhookKeys

@@ -21,7 +21,7 @@ from synod.metadata.metrics.series import SeriesReader
 from synod.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
 from synod.metadata.space.reports import Deletion, describe_deletion
 from tests.support.replica_process import replica_process
-from tests.unit.metadata.transfer.mlflow_sources import database as mlflow_database
+from tests.unit.metadata.mlflow.importer.mlflow_sources import database as mlflow_database
 
 Run = Callable[..., Any]
 

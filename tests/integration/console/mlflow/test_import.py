@@ -21,7 +21,7 @@ import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from synod.cli import main
 from synod.metadata.check import check
-from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
+from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
 from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
 from tests.support.postgresql import PASSWORD, postgresql_server
 from tests.support.replica_process import replica_process
@@ -34,7 +34,7 @@ LIVE = PROGRAMS / "live_for_import.py"
 
 DIE_MIDWAY = """
 import os, sys, synod
-from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
+from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
 
 endpoint, place, artifacts = sys.argv[1:]
 source = read_mlflow(place, artifacts=artifacts, copy_artifacts=True)

@@ -10,7 +10,7 @@ import pytest
 from cryptography.fernet import Fernet
 
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
-from synod.metadata.mlflow.models.events import EVENT_FIELDS
+from synod.metadata.mlflow.api.models.events import EVENT_FIELDS
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.webhooks import SECRET, receiving, webhook_options
 

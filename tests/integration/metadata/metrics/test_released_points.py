@@ -10,8 +10,8 @@ from deploy import Cluster
 from synod.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 from tests.support.releases import environment_of, released_sources, with_each_older_client
 
 NAMES = [f"train/metric_{number}" for number in range(30)]
@@ -23,8 +23,8 @@ assert replica.__file__.startswith(os.getcwd())
 from synod.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 
 async def main(url, run, run_id):
     async with connect_async(url, timeout_s=60) as store:

@@ -3,7 +3,7 @@
 import pytest
 
 from synod.metadata import AsyncMetadata, Referenced
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from tests.support.space import contents, train
 from tests.unit.console.editing.actions_support import form_key
 from tests.unit.console.editing.deletion_support import api, root

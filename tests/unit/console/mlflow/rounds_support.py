@@ -7,7 +7,7 @@ import pytest
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.check import check
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from tests.support.mlflow_routes import (
     api_client,
 )

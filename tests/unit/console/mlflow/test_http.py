@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from synod.console.mlflow import api, codec
-from synod.metadata.mlflow.errors import MlflowError
+from synod.metadata.mlflow.api.errors import MlflowError
 
 pytestmark = pytest.mark.heavy
 

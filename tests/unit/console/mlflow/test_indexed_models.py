@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from replica.client.ranges import FEW_KEYS
-from synod.metadata.mlflow.entities import Metric, Pair
-from synod.metadata.mlflow.models.entities import DatasetFilter, ModelOrder
+from synod.metadata.mlflow.api.entities import Metric, Pair
+from synod.metadata.mlflow.api.models.entities import DatasetFilter, ModelOrder
 from synod.metadata.model import MODEL_STAGE_TAG
 from tests.support.mlflow_routes import API
 from tests.unit.console.mlflow.rounds_support import site

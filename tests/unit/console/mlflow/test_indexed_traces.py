@@ -10,10 +10,10 @@ from collections import Counter
 
 import pytest
 
-from synod.metadata.mlflow.filters import parse_filter
-from synod.metadata.mlflow.traces import span_index, trigrams
-from synod.metadata.mlflow.traces.conventions import span_field
-from synod.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TraceFilter, span_content, span_value
+from synod.metadata.mlflow.api.filters import parse_filter
+from synod.metadata.mlflow.api.traces import span_index, trigrams
+from synod.metadata.mlflow.api.traces.conventions import span_field
+from synod.metadata.mlflow.api.traces.query import GRAMMAR, SPAN_LABELS, TraceFilter, span_content, span_value
 from synod.metadata.query.like import compile_like, literal_parts
 from synod.metadata.traces.model import Trace, TraceInfo
 from synod.metadata.traces.records import TraceTable
@@ -187,7 +187,7 @@ async def test_ten_times_the_traces_cost_a_search_no_more(site, monkeypatch, few
 
     costs, reads, tested, failing = [], count_file_reads(monkeypatch), [], span_index._failing
     monkeypatch.setattr(span_index, "_failing", lambda rows, checks: tested.extend(rows) or failing(rows, checks))
-    monkeypatch.setattr("synod.metadata.mlflow.traces.search.FILTERED_PAGE_MIN", 1)
+    monkeypatch.setattr("synod.metadata.mlflow.api.traces.search.FILTERED_PAGE_MIN", 1)
     search = site.near.search
     site.near.search = lambda source: search(source, max_results=3)
     for numbers in (range(1, few), range(few, 10 * few)):

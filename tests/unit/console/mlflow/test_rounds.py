@@ -9,9 +9,9 @@ import pytest
 
 from synod.metadata import AsyncMetadata
 from synod.metadata.assets.stages import STAGES
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import MODEL_STAGE_TAG
-from synod.metadata.transfer.mlflow.job import ImportJob
 from synod.metadata.uploads.files import record_upload
 from tests.support.mlflow_routes import (
     OLD_TAGS,

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from synod.console.pages import export
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Pair
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Pair
 from tests.unit.console.pages.pages_support import names_in
 from tests.unit.console.tables.run_table_support import parse_csv
 

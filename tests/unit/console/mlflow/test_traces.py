@@ -17,8 +17,8 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.backup.api import backup, restore
 from synod.metadata.check import check
 from synod.metadata.errors import Referenced
-from synod.metadata.mlflow.errors import MlflowError
-from synod.metadata.mlflow.traces import conventions
+from synod.metadata.mlflow.api.errors import MlflowError
+from synod.metadata.mlflow.api.traces import conventions
 from synod.metadata.model import now_ms
 from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
 from synod.metadata.traces.records import TERMS_MAX, TraceTable, decode_record

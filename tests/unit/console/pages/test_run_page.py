@@ -10,7 +10,7 @@ import pytest
 from synod.console.pages import files
 from synod.metadata.errors import StaleRevision
 from synod.metadata.metrics.summaries import SummaryStore
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 
 pytestmark = pytest.mark.heavy
 

@@ -7,8 +7,8 @@ import httpx
 from replica.client import connect_async
 from synod.console import Settings, create_app
 from synod.metadata.index import engine
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 
 
 @asynccontextmanager

@@ -11,7 +11,7 @@ from replica.client.errors import Unavailable
 from synod.console.editing import run_actions
 from synod.console.pages import export, tables
 from synod.console.tables.groups import MeanCurve, group_runs
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from tests.unit.console.pages.pages_support import names_in
 from tests.unit.console.tables.run_table_support import change, parse_csv
 

@@ -4,7 +4,7 @@ import pytest
 
 import synod
 from synod.datasets.repair import repair
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 
 pytestmark = pytest.mark.heavy
 

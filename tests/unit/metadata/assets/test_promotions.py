@@ -12,7 +12,7 @@ from synod.metadata import AliasMoved, AsyncMetadata, InvalidValue, NotFound, Wr
 from synod.metadata.assets import promotion_log
 from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
 from synod.metadata.check import check
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_STAGE_TAG
 from synod.metadata.transfer import export, import_records
 

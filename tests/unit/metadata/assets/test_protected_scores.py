@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 import synod
-from synod.metadata.to_mlflow.source import SourceStore
+from synod.metadata.mlflow.exporter.source import SourceStore
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_an_export_to_mlflow_reads_the_scores(trained):
 @pytest.mark.heavy
 def test_an_export_to_mlflow_tags_each_score_with_its_origin_and_data_set(trained, monkeypatch):
     monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
-    registry = pytest.importorskip("synod.metadata.to_mlflow.registry")
+    registry = pytest.importorskip("synod.metadata.mlflow.exporter.registry")
     monkeypatch.setattr(registry, "all_pages", lambda _: ())
     source, target = SourceStore(trained.md, None, None), MagicMock()
     target.changed_tags = lambda _label, _imported, ours, *_: ours.items()

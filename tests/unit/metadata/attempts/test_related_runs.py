@@ -10,7 +10,7 @@ import pytest
 import synod
 from synod.metadata.attempts import creation
 from synod.metadata.errors import InvalidValue, NotFound, WrongState
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.space.executor import PlanExecutor
 from tests.unit.metadata.attempts.related_runs_support import shown
 from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures

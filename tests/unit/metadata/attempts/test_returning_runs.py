@@ -12,7 +12,7 @@ import synod
 from synod.metadata import AsyncMetadata, RunLost, WrongState
 from synod.metadata.lifecycle import trash
 from synod.metadata.lifecycle.states import reclaim_run
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.model import DELETED_PROPERTY, is_deleted
 from synod.metadata.storage.keys import Keys
 from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures

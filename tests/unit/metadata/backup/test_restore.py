@@ -12,8 +12,8 @@ from synod.cli.exit_status import NOT_FOUND
 from synod.metadata import InvalidValue, Metadata, NotFound
 from synod.metadata.lifecycle.editing import move_run, rename_run
 from synod.metadata.lifecycle.run_directories import private_directory
-from synod.metadata.mlflow.entities import Pair
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.entities import Pair
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects import writer
 from synod.metadata.transfer.importer import Importer
 from synod.metadata.transfer.points import DISCARDED

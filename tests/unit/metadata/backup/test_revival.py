@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.storage.database import Database
 
 from .restore_support import call

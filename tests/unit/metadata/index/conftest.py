@@ -8,8 +8,8 @@ import pytest
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.index.engine import DerivedIndex
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric, Pair
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric, Pair
 from tests.support.rounds import stop_timers
 
 

@@ -15,7 +15,7 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.index import cells, engine, feed
 from synod.metadata.index.definitions import Partition
 from synod.metadata.index.feed import Feed
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.syntax import Field

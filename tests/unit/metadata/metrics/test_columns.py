@@ -23,8 +23,8 @@ from synod.metadata.check import check
 from synod.metadata.metrics import merger, points
 from synod.metadata.metrics.columns import by_step, decode_column, encode_column
 from synod.metadata.metrics.series import STEP_MAX
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.results import Curve
 from synod.metadata.storage.keys import Keys
 from synod.metadata.tracking.upload.endings import EndWriter
@@ -257,7 +257,7 @@ async def test_the_checker_misses_no_lost_record_and_deletion_leaves_none(md):
 
 @pytest.mark.usefixtures("small")
 async def test_mlflow_samples_a_long_history_from_its_envelope(md, monkeypatch):
-    monkeypatch.setattr("synod.metadata.mlflow.history.SEGMENT_POINTS", 100)
+    monkeypatch.setattr("synod.metadata.mlflow.api.history.SEGMENT_POINTS", 100)
     mlflow, meter = MlflowStore(md, ""), Meter()
     run_id = (await mlflow.runs.create("0")).info.run_id
     await mlflow.logger.log_batch(run_id, [Metric("loss", 1.0, step, step) for step in range(512)])

@@ -12,8 +12,8 @@ from synod.metadata.check import check
 from synod.metadata.metrics import merger, rows, tail_summaries
 from synod.metadata.metrics.summaries import WriterSummary
 from synod.metadata.metrics.tail_summaries import decode_tail_summary
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.mlflow.entities import Metric
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.api.entities import Metric
 from tests.support.marks import slow
 from tests.support.rounds import Meter
 from tests.unit.metadata.metrics.columns_support import stored

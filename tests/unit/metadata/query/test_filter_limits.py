@@ -6,7 +6,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata, FilterError, InvalidValue
-from synod.metadata.mlflow import MlflowError, MlflowStore
+from synod.metadata.mlflow.api import MlflowError, MlflowStore
 from synod.metadata.query.filters import DEPTH_MAX
 
 

@@ -9,7 +9,7 @@ import pytest
 import synod
 from synod.metadata.check import check
 from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging, Operation, classify_output, takes
-from synod.metadata.mlflow.models import versions
+from synod.metadata.mlflow.api.models import versions
 from synod.metadata.storage.keys import ArchiveSection
 from tests.laws.survivors_support import log_trace, objects, resolve_in_run
 from tests.model.clusters import in_process

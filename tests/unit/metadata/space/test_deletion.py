@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from synod.metadata import InvalidValue, NotFound, Referenced, WrongState
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from tests.support.space import contents, fetch, log_model, share, train
 
 pytestmark = pytest.mark.heavy

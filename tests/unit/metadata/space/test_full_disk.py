@@ -7,7 +7,7 @@ import pytest
 from replica.client import StorageFull
 from replica.kv.batches import only_removes
 from synod.metadata import AsyncMetadata
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from tests.support.space import contents, train
 
 

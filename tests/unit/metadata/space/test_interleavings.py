@@ -7,7 +7,7 @@ import pytest
 
 from synod.metadata import AsyncMetadata, NotFound, PartlyDeleted, Referenced, WrongState
 from synod.metadata.check import check
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from tests.support.space import contents, fetch, share, train
 from tests.unit.metadata.space.interleavings_support import Crash, Interleaved, crash
 

@@ -10,7 +10,7 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.traces.store import open_traces
 from synod.metadata.transfer import export, import_records, read_lines, write_lines
 from synod.metadata.transfer.parquet import read_parquet, write_parquet
-from tests.unit.metadata.transfer.mlflow_sources import (
+from tests.unit.metadata.mlflow.importer.mlflow_sources import (
     FIRST,
     MORE,
     SPAN,

@@ -9,7 +9,7 @@ from replica.client import connect_async
 from synod.cli import main
 from synod.console.mlflow.webhooks import worker
 from synod.metadata import AsyncMetadata
-from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.webhooks.queue import read_status
 from tests.integration.access.support import console_client
 from tests.support.nodes import nodes

@@ -7,12 +7,12 @@ import sys
 
 import pytest
 
-from synod.metadata.mlflow import MlflowStore
-from synod.metadata.transfer.from_mlflow import import_mlflow, read_mlflow
+from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
 from tests.support.releases import PREVIOUS, environment_of, released_sources
 from tests.support.sweeps import sweep
 from tests.support.webhooks import PROMOTED, create_webhook, definition
-from tests.unit.metadata.transfer.mlflow_sources import database
+from tests.unit.metadata.mlflow.importer.mlflow_sources import database
 
 
 def promotion(alias, version="1", name="net"):

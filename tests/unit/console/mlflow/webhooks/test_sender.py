@@ -5,7 +5,7 @@ import ssl
 from deploy.security.certificates import AUTHORITY, CertificateAuthority
 from synod.console.mlflow.webhooks.sender import Sender
 from synod.console.mlflow.webhooks.targets import Target
-from synod.metadata.mlflow.models.events import example_event
+from synod.metadata.mlflow.api.models.events import example_event
 from tests.support.webhooks import PROMOTED, SECRET, receiving
 
 

@@ -13,7 +13,7 @@ import synod
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.tree import FileTree, Mount
 from synod.metadata.assets.file_tree import to_layer
-from synod.metadata.mlflow.store import MlflowStore
+from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.upload import flusher, late_models, logged_files
