@@ -141,7 +141,7 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from synod.metadata.fluent import (
+    from synod.metadata.api.fluent import (
         connect,
         connect_async,
         download,
@@ -288,7 +288,7 @@ def _import_name(name: str) -> object:
     if name in _DATA_TOOLS:
         return import_module(f"synod.{name}")
     if name in __all__:
-        for module in ("synod.metadata.fluent",) if name.islower() else _MODULES:
+        for module in ("synod.metadata.api.fluent",) if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

@@ -13,7 +13,7 @@ from bench.load.metadata.ledger import RunLedger, metric_name, metric_value
 from bench.results import MetadataVerdict, RunVerdict
 from replica.client import AsyncStore
 from synod.metadata import AsyncMetadata, Execution, Point
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.model import COMPLETE, RUN_TYPE
 
 RUNS_IN_FLIGHT: Final = 32

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from synod.complete_backup.pruning import PruneReport
     from synod.complete_backup.snapshots import CompleteBackups
     from synod.filestore.digests import Progress
-    from synod.metadata.backup.repository import Repository
-    from synod.metadata.backup.scrubbing import ScrubReport
+    from synod.metadata.transfer.backup.repository import Repository
+    from synod.metadata.transfer.backup.scrubbing import ScrubReport
 
 scrub_option = click.option(
     "--scrub-mib",
@@ -62,8 +62,8 @@ def back_up_all(
     from synod.complete_backup.creation import CompleteBackup
     from synod.complete_backup.pruning import prune
     from synod.complete_backup.snapshots import CompleteBackups
-    from synod.metadata.backup.scrubbing import SCRUB_BYTES
     from synod.metadata.storage.addresses import process_root
+    from synod.metadata.transfer.backup.scrubbing import SCRUB_BYTES
 
     with _backup_errors(as_json=as_json), process_root(artifacts), ExitStack() as stack:
         backups, store = CompleteBackups(destination), None
@@ -112,8 +112,8 @@ def _run_backup(
 ) -> CompleteReport:
     """Run a backup. If its volume is full and pruning to ``keep`` frees space, run a second one."""
     from synod.complete_backup.pruning import make_space
-    from synod.metadata.backup.repository import BackupError
     from synod.metadata.tracking.artifacts.progress import progress_bar
+    from synod.metadata.transfer.backup.repository import BackupError
 
     may_retry = True
     while True:
@@ -260,7 +260,7 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
     """Restore the files of a complete backup."""
     from synod.complete_backup.files import restore_files
     from synod.complete_backup.snapshots import CompleteBackups
-    from synod.metadata.maintenance import to_root
+    from synod.metadata.maintenance.file_methods import to_root
     from synod.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(), progress_bar("restoring") as progress:
@@ -315,7 +315,7 @@ def rehearse(source: str | Path, snapshot: str | None) -> None:
 def snapshot_names(source: str) -> list[str]:
     """Return the snapshots of `synod md backup` at a location, and then the complete ones."""
     from synod.complete_backup.snapshots import CompleteBackups
-    from synod.metadata.backup.repository import Repository
+    from synod.metadata.transfer.backup.repository import Repository
 
     return Repository(source).snapshots() + CompleteBackups(source).names()
 
@@ -325,7 +325,7 @@ def metadata_backup(source: str, snapshot: str | None, prefix: str) -> Iterator[
     """Yield a repository and a snapshot in it: of `synod md backup`, or of one store of a complete backup."""
     from synod.complete_backup.extraction import extract_store
     from synod.complete_backup.snapshots import CompleteBackups, choose_complete
-    from synod.metadata.backup.repository import Repository
+    from synod.metadata.transfer.backup.repository import Repository
 
     if (name := choose_complete(source, snapshot)) is None:
         repository = Repository(source)

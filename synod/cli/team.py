@@ -58,8 +58,8 @@ def add(
     Repeating it changes nothing, except to record the place that --artifacts or --console names.
     """
     from synod.cli.md.artifact_root import new_record, warn_of_stale_records
+    from synod.metadata.maintenance.teams.removal import release_names
     from synod.metadata.storage.artifact_root import RootLocator
-    from synod.metadata.teams.removal import release_names
 
     for name in names:
         if not is_team_name(name):

@@ -20,7 +20,7 @@ from synod.cli.status import table
 
 if TYPE_CHECKING:
     from replica.client import Store
-    from synod.metadata.teams.removal import RemovalPlan
+    from synod.metadata.maintenance.teams.removal import RemovalPlan
 
 roots_option = click.option(
     "--artifacts",
@@ -55,7 +55,7 @@ def usage(roots: tuple[str, ...], as_json: bool, **connection: Any) -> None:
     that cannot be listed give exit status 1.
     """
     from replica.client.teams import teams_of
-    from synod.metadata.teams.removal import unfinished_removals
+    from synod.metadata.maintenance.teams.removal import unfinished_removals
 
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         unfinished = []
@@ -73,8 +73,8 @@ def usage(roots: tuple[str, ...], as_json: bool, **connection: Any) -> None:
 
 def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
     from synod.filestore.errors import ContentError
-    from synod.metadata.teams.files import FileUsage, locate_files
-    from synod.metadata.teams.usage import measure_keys
+    from synod.metadata.maintenance.teams.files import FileUsage, locate_files
+    from synod.metadata.maintenance.teams.usage import measure_keys
 
     facts = {"name": name, **store.call(partial(measure_keys, team=name))._asdict()}
     places = store.call(partial(locate_files, team=name, named=roots))
@@ -89,9 +89,9 @@ def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _usage_row(facts: dict[str, Any]) -> tuple[str, ...]:
-    from synod.metadata.space.reports import format_bytes
-    from synod.metadata.teams.files import FileUsage
-    from synod.metadata.teams.usage import KeyUsage
+    from synod.metadata.maintenance.space.reports import format_bytes
+    from synod.metadata.maintenance.teams.files import FileUsage
+    from synod.metadata.maintenance.teams.usage import KeyUsage
 
     cells = [facts["name"]]
     for field in (*KeyUsage._fields, *FileUsage._fields):
@@ -128,8 +128,8 @@ def remove(
     Its users remain. If this is interrupted, repeat it. The name can be used again once the cluster's history is
     compacted.
     """
-    from synod.metadata.errors import NotFound
-    from synod.metadata.teams.removal import plan_removal
+    from synod.metadata.maintenance.teams.removal import plan_removal
+    from synod.metadata.model.errors import NotFound
 
     if not is_team_name(name):
         raise click.BadParameter(f"{name!r} is not the name of a team", param_hint="NAME")
@@ -161,8 +161,8 @@ def remove(
 
 def _execute(store: Store, plan: RemovalPlan, *, compact: bool) -> int:
     from replica.client import SynodError
-    from synod.metadata.errors import PartlyDeleted
-    from synod.metadata.teams.removal import remove_team
+    from synod.metadata.maintenance.teams.removal import remove_team
+    from synod.metadata.model.errors import PartlyDeleted
 
     try:
         with file_errors("The team is partly removed: repeat this command"):
@@ -177,7 +177,7 @@ def _execute(store: Store, plan: RemovalPlan, *, compact: bool) -> int:
 
 
 def _describe(plan: RemovalPlan) -> Report:
-    from synod.metadata.space.reports import format_bytes
+    from synod.metadata.maintenance.space.reports import format_bytes
 
     grants = plan.grants
     access = {

@@ -1,6 +1,6 @@
 """Complete backups: the keys and users of a cluster, and the files of all its metadata stores, at one revision.
 
-They join the backup of keys (`replica.backup`) with the repository of files (`synod.metadata.backup`).
+They join the backup of keys (`replica.backup`) with the repository of files (`synod.metadata.transfer.backup`).
 
     snapshots   the format, and the choice of a snapshot
     creation    taking one

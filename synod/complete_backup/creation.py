@@ -22,13 +22,10 @@ from replica.storage.snapshots.backup import BackupHeader, BackupReader
 from synod.filestore.digests import Progress
 from synod.filestore.errors import ContentError
 from synod.metadata.backend import Backend
-from synod.metadata.backup.creation import SavedFiles, SnapshotWriter
-from synod.metadata.backup.repository import BackupError
-from synod.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
-from synod.metadata.errors import WrongLayout
-from synod.metadata.maintenance import to_root
+from synod.metadata.maintenance.file_methods import to_root
+from synod.metadata.maintenance.pin_check import find_pin_mismatches
 from synod.metadata.model import Artifact
-from synod.metadata.pin_check import find_pin_mismatches
+from synod.metadata.model.errors import WrongLayout
 from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from synod.metadata.storage.artifact_root import RootAccess, RootLocator, describe_overridden_root
 from synod.metadata.storage.codec import decode_object
@@ -36,6 +33,9 @@ from synod.metadata.storage.database import Database
 from synod.metadata.storage.discovery import find_prefixes
 from synod.metadata.storage.file_access import path_in
 from synod.metadata.store import AsyncMetadata
+from synod.metadata.transfer.backup.creation import SavedFiles, SnapshotWriter
+from synod.metadata.transfer.backup.repository import BackupError
+from synod.metadata.transfer.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
 
 from .locks import STALE_S, RepositoryLock
 from .scratch import UNREADABLE, file_index, find_stores, scratch_directory

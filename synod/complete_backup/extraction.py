@@ -12,16 +12,16 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import AsyncStore
-from synod.metadata.backup.creation import describe_foreign
-from synod.metadata.backup.owners import PINNED_OWNER
-from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot
-from synod.metadata.backup.saved_views import read_views
-from synod.metadata.backup.trace_files import TRACES
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.database import Database
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.sync import Metadata
 from synod.metadata.traces.store import TraceStore
+from synod.metadata.transfer.backup.creation import describe_foreign
+from synod.metadata.transfer.backup.owners import PINNED_OWNER
+from synod.metadata.transfer.backup.repository import BackupError, CatalogEntry, Repository, Snapshot
+from synod.metadata.transfer.backup.saved_views import read_views
+from synod.metadata.transfer.backup.trace_files import TRACES
 from synod.metadata.transfer.exporter import export_revision, origin_of
 from synod.metadata.transfer.files import write_lines
 

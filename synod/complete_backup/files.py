@@ -17,11 +17,11 @@ from synod.filestore.errors import Changed, ContentError, NoData, UnsafeName
 from synod.filestore.listing import check_name
 from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import map_in_threads
-from synod.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
-from synod.metadata.backup.trace_files import TRACES
 from synod.metadata.storage.artifact_root import PROBE_FILE
 from synod.metadata.storage.file_access import path_in, require_inside
 from synod.metadata.storage.file_paths import is_pinned, parse_path
+from synod.metadata.transfer.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
+from synod.metadata.transfer.backup.trace_files import TRACES
 
 from .snapshots import CompleteBackups, CompleteSnapshot
 from .visibility import VisibilityCheck

@@ -22,7 +22,7 @@ from typing import Final, Literal, Self
 from replica.ownership.process import current_kernel
 from replica.system.platforms import now
 from synod.filestore.errors import ContentError
-from synod.metadata.backup.repository import BackupError, Repository
+from synod.metadata.transfer.backup.repository import BackupError, Repository
 
 REFRESH_S: Final = 30.0
 STALE_S: Final = 600.0

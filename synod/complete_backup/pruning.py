@@ -8,9 +8,9 @@ import msgspec
 
 from replica.backup.retention import is_superseded
 from replica.backup.summary import BackupSummary
-from synod.metadata.backup.repository import BackupError
-from synod.metadata.backup.scrubbing import read_marks
-from synod.metadata.backup.trace_files import TRACES, trace_part
+from synod.metadata.transfer.backup.repository import BackupError
+from synod.metadata.transfer.backup.scrubbing import read_marks
+from synod.metadata.transfer.backup.trace_files import TRACES, trace_part
 
 from .locks import RepositoryLock
 from .snapshots import CompleteBackups, CompleteSnapshot

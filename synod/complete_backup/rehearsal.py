@@ -26,10 +26,7 @@ from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.filestore.digests import Progress, ProgressMeter
 from synod.filestore.errors import ContentError, NoData
 from synod.metadata.assets.stored_files import SHA256, map_in_threads
-from synod.metadata.backup.repository import BackupError, CatalogEntry, Repository
-from synod.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
-from synod.metadata.backup.trace_files import TRACES
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.model import FILE_TYPE, Artifact
 from synod.metadata.storage.addresses import process_root, root_uri
 from synod.metadata.storage.codec import decode_object
@@ -39,6 +36,9 @@ from synod.metadata.storage.file_paths import to_location
 from synod.metadata.sync import Metadata
 from synod.metadata.traces.check import file_faults
 from synod.metadata.traces.files import TraceFiles
+from synod.metadata.transfer.backup.repository import BackupError, CatalogEntry, Repository
+from synod.metadata.transfer.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
+from synod.metadata.transfer.backup.trace_files import TRACES
 
 from .files import Placement, copy_files, place_files
 from .scratch import TIMEOUT_S, UNREADABLE, find_stores, scratch_directory, scratch_store

@@ -18,7 +18,7 @@ from replica.client import Store, connect
 from replica.files import scratch_files
 from replica.kv.operations import KeyValue, prefix_end
 from replica.storage.snapshots.backup import BackupReader, write_pages
-from synod.metadata.errors import WrongLayout
+from synod.metadata.model.errors import WrongLayout
 from synod.metadata.storage.discovery import MARKER_SUFFIXES, PrefixDetector
 from synod.metadata.storage.holds import hold_revisions
 from synod.metadata.storage.keys import Keys

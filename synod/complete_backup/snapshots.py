@@ -29,8 +29,8 @@ from replica.storage.data_directory import base_name
 from replica.storage.snapshots.backup import FRAME_KEYS_MAX, BackupFooter, BackupHeader, BackupWriter
 from synod.filestore.errors import ContentError
 from synod.metadata.assets.stored_files import StorageOptions, describe_empty_models
-from synod.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
 from synod.metadata.storage.file_paths import hash_path, to_location
+from synod.metadata.transfer.backup.repository import BackupError, CatalogEntry, Digest, Repository
 
 FORMAT: Final = "synod-complete-backup"
 VERSION: Final = 1

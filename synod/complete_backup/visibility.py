@@ -17,9 +17,9 @@ from synod.datasets.content.storage.console_client import ConsoleRoute, Consoles
 from synod.datasets.content.storage.console_files import ConsoleFiles
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.sources import Source
-from synod.metadata.backup.repository import BackupError
 from synod.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of
 from synod.metadata.storage.file_paths import STORES, to_location
+from synod.metadata.transfer.backup.repository import BackupError
 
 _ADVICE: Final = "Run this where the console's storage is mounted; with Compose, in the service `backup`"
 

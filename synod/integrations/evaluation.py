@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from replica.client import Store
 from synod.metadata import Metadata
-from synod.metadata.attempts.key_lookup import find_run
-from synod.metadata.fluent import _artifact_location, _is_disabled, _is_offline, _own_options, _with_connection
-from synod.metadata.guest import Guest, join_as_guest
+from synod.metadata.api.fluent import _artifact_location, _is_disabled, _is_offline, _own_options, _with_connection
+from synod.metadata.api.guest import Guest, join_as_guest
 from synod.metadata.model import Execution, is_deleted
+from synod.metadata.runs.attempts.key_lookup import find_run
 from synod.metadata.storage.database import PREFIX
 from synod.metadata.tracking.recorder import validate_params
 from synod.metadata.tracking.run import run_config

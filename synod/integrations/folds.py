@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from synod.integrations.worker_reports import WorkerReport
-from synod.metadata.fluent import environment_connection
+from synod.metadata.api.fluent import environment_connection
 
 _FINISHED: Final[dict[tuple[str, ...], int]] = {}
 """The last finished fold of each key. It belongs to the process, because each fold may have a logger of its own."""

@@ -20,14 +20,14 @@ from synod.integrations.evaluation import Evaluation, join_evaluation
 from synod.integrations.folds import FoldCounter
 from synod.integrations.worker_reports import WorkerReport
 from synod.metadata import InvalidValue, RunLost, SyncRun, WrongState
-from synod.metadata.attempts.cut_off import CURVE_STEP_PROPERTY
-from synod.metadata.attempts.forks import SOURCE_TAG, STEP_TAG
-from synod.metadata.attempts.key_lookup import external_id_for
-from synod.metadata.fluent import _describe_fork, start_run
-from synod.metadata.lifecycle.records import KEY_TAG, End, Fork
+from synod.metadata.api.fluent import _describe_fork, start_run
+from synod.metadata.maintenance.space.deleter import validate_retention
 from synod.metadata.model import CANCELED, FAILED
 from synod.metadata.objects.params import PARAMS_MAX, flatten
-from synod.metadata.space.deleter import validate_retention
+from synod.metadata.runs.attempts.cut_off import CURVE_STEP_PROPERTY
+from synod.metadata.runs.attempts.forks import SOURCE_TAG, STEP_TAG
+from synod.metadata.runs.attempts.key_lookup import external_id_for
+from synod.metadata.runs.lifecycle.records import KEY_TAG, End, Fork
 from synod.metadata.tracking.artifacts.files import validate_artifact_name
 from synod.metadata.tracking.manager import TTL_S
 from synod.metadata.tracking.processes.failures import Failure, is_pruned

@@ -15,7 +15,7 @@ from transformers import Trainer, TrainerCallback
 
 from synod.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
 from synod.metadata import SyncRun
-from synod.metadata.lifecycle.records import DefaultName
+from synod.metadata.runs.lifecycle.records import DefaultName
 
 LABEL_MAPS: Final = ("id2label", "label2id")
 """Left out of the parameters, because they have an entry for each class."""

@@ -13,9 +13,29 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 ``docs/internals/metadata.md`` describes the guarantees and the key layout.
 """
 
+from synod.metadata.api.logged_run import LoggedRun
 from synod.metadata.assets.promotion_watch import PromotionWatch
 from synod.metadata.bulk_load import Load
-from synod.metadata.errors import (
+from synod.metadata.maintenance.space.reports import Deletion, Usage
+from synod.metadata.model import (
+    Artifact,
+    Asset,
+    AuditRecord,
+    Change,
+    Context,
+    Edge,
+    Execution,
+    MetricSummary,
+    Pin,
+    Point,
+    Promotion,
+    Protection,
+    ProtectionRule,
+    StageChange,
+    TypeDef,
+    Version,
+)
+from synod.metadata.model.errors import (
     AliasMoved,
     AlreadyExists,
     CyclicParent,
@@ -41,30 +61,10 @@ from synod.metadata.errors import (
     WrongState,
     WrongValue,
 )
-from synod.metadata.lifecycle.outputs import Output
-from synod.metadata.logged_run import LoggedRun
-from synod.metadata.model import (
-    Artifact,
-    Asset,
-    AuditRecord,
-    Change,
-    Context,
-    Edge,
-    Execution,
-    MetricSummary,
-    Pin,
-    Point,
-    Promotion,
-    Protection,
-    ProtectionRule,
-    StageChange,
-    TypeDef,
-    Version,
-)
+from synod.metadata.model.results import Curve, Curves, ForkSource, History, Lineage, Page, RunAttempt, Summaries
 from synod.metadata.objects.history import Changes
 from synod.metadata.query.impact import Consumer, Impact
-from synod.metadata.results import Curve, Curves, ForkSource, History, Lineage, Page, RunAttempt, Summaries
-from synod.metadata.space.reports import Deletion, Usage
+from synod.metadata.runs.lifecycle.outputs import Output
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.sync import Metadata, PromotionStream, SyncChanges, SyncLoad
 from synod.metadata.sync_run import SyncRun

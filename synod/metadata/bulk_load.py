@@ -16,11 +16,11 @@ from typing import Any, Final, Self, TypeAlias
 
 import msgspec
 
-from synod.metadata.arguments import as_text
 from synod.metadata.backend import BackendOwner
 from synod.metadata.delegation import delegate, facade
-from synod.metadata.errors import UnitTooLarge, UnknownProperty
 from synod.metadata.model import AnyObject, EdgeKind, Kind
+from synod.metadata.model.arguments import as_text
+from synod.metadata.model.errors import UnitTooLarge, UnknownProperty
 from synod.metadata.objects.puts import Puts
 from synod.metadata.objects.writer import LINEAGE, new_object
 from synod.metadata.storage.codec import encode_object

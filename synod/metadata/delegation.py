@@ -10,7 +10,7 @@ from contextlib import aclosing
 from operator import attrgetter
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from synod.metadata.arguments import as_tuple, needs_lookup, rows_of_frame
+from synod.metadata.model.arguments import as_tuple, needs_lookup, rows_of_frame
 
 P = ParamSpec("P")
 R = TypeVar("R")

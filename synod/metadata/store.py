@@ -16,18 +16,18 @@ from synod.metadata.assets.protected_aliases import AliasProtection
 from synod.metadata.assets.protection import VersionProtection
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.attempts.reader import AttemptReader
-from synod.metadata.attempts.resume import ResumedRun, resume_run
 from synod.metadata.backend import Backend
 from synod.metadata.bulk_load import Load
 from synod.metadata.delegation import delegate, facade, internal
-from synod.metadata.errors import InvalidValue, logger
-from synod.metadata.lifecycle.states import require_fence
-from synod.metadata.lifecycle.stored_runs import StoredRuns
-from synod.metadata.maintenance import FileMaintenance
+from synod.metadata.maintenance.file_methods import FileMaintenance
+from synod.metadata.maintenance.space.deleter import Deleter
+from synod.metadata.maintenance.space.gc import GarbageCollector
+from synod.metadata.maintenance.space.usage import UsageReader
+from synod.metadata.maintenance.upgrade import Upgrader
 from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
+from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.objects.deletion import ObjectDeleter
 from synod.metadata.objects.history import ChangeReader
 from synod.metadata.objects.puts import Puts
@@ -43,16 +43,16 @@ from synod.metadata.query.indexes import IndexSelector
 from synod.metadata.query.lineage import LineageWalker
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.run_table import RunTableReader
-from synod.metadata.scores.version_metrics import VersionMetrics
-from synod.metadata.space.deleter import Deleter
-from synod.metadata.space.gc import GarbageCollector
-from synod.metadata.space.usage import UsageReader
+from synod.metadata.runs.attempts.reader import AttemptReader
+from synod.metadata.runs.attempts.resume import ResumedRun, resume_run
+from synod.metadata.runs.lifecycle.states import require_fence
+from synod.metadata.runs.lifecycle.stored_runs import StoredRuns
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.audit import AuditLog
 from synod.metadata.storage.database import PREFIX, Database
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.artifacts.progress import progress_bar
 from synod.metadata.tracking.manager import RunManager
-from synod.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:
     from synod.datasets.content import Cache, Data

@@ -10,16 +10,16 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Closed, Store
-from synod.metadata.backup import api as backups
 from synod.metadata.bulk_load import Load
 from synod.metadata.delegation import facade
-from synod.metadata.errors import WrongState
 from synod.metadata.model import Change, Kind, Promotion, Ref
+from synod.metadata.model.errors import WrongState
 from synod.metadata.storage.database import PREFIX, select_prefix
 from synod.metadata.storage.keys import Keys
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.sync_run import SyncRun
 from synod.metadata.tracking.run import Run
+from synod.metadata.transfer.backup import api as backups
 
 if TYPE_CHECKING:
     from synod.datasets.content import Cache, Data

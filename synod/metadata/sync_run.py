@@ -14,9 +14,9 @@ from replica.client.errors import Closed, SynodError
 from replica.text.asset_names import split_name
 from synod.datasets.interfaces import OpenedVersion
 from synod.metadata.delegation import delegate, facade, forward
-from synod.metadata.errors import WrongState
-from synod.metadata.lifecycle.outputs import Output
 from synod.metadata.model import COMPLETE, Artifact, Ref, Version
+from synod.metadata.model.errors import WrongState
+from synod.metadata.runs.lifecycle.outputs import Output
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.tracking.processes.cells import CELLS
 from synod.metadata.tracking.processes.failures import as_exception

@@ -14,7 +14,7 @@ import pytest
 from deploy import Cluster
 from replica.client import connect
 from synod.metadata import Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support import metadata_writers
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect_async
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.nodes import eventually
 from tests.support.proxies import load_balancer, needs_nginx

@@ -9,7 +9,7 @@ import pytest
 from deploy import Cluster
 from replica.client import connect
 from synod.metadata import Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 
 METRICS = 60
 """So many that a merge takes several transactions."""

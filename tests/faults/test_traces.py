@@ -10,7 +10,7 @@ import pytest
 
 from deploy import Cluster
 from replica.client import connect_async
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.mlflow import console_process
 from tests.support.nodes import eventually
 from tests.support.traces import V3, TraceClient, export_request, feedback, span, summary, trace_id

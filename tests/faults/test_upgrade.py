@@ -25,7 +25,7 @@ from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
 from synod.metadata import Metadata
-from synod.metadata.check import check as check_metadata
+from synod.metadata.maintenance.check import check as check_metadata
 from tests.faults.upgrade_support import WORKERS, assert_linearizable, formats, levels
 from tests.support import metadata_writers
 from tests.support.load import IncrementClient

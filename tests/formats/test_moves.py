@@ -5,11 +5,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from synod.metadata.homes import IMPLICIT_ROLE
-from synod.metadata.lifecycle.moves import MoveIntent
-from synod.metadata.lifecycle.records import Attempt, Begin
 from synod.metadata.mlflow.importer.baselines import Baseline, hash_file
 from synod.metadata.mlflow.importer.copies.marks import STORE_TAG, UID_TAG, ExportRecord, hash_value
+from synod.metadata.model.homes import IMPLICIT_ROLE
+from synod.metadata.runs.lifecycle.moves import MoveIntent
+from synod.metadata.runs.lifecycle.records import Attempt, Begin
 from synod.metadata.storage.audit_records import decode_audit_record
 from synod.metadata.storage.keys import Keys
 from synod.metadata.traces.model import TraceRecord

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from synod.metadata.attempts.starter import AttemptStarter
 from synod.metadata.metrics.archive import PointArchive
 from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.runs.attempts.starter import AttemptStarter
 from synod.metadata.tracking.upload.backfill import Backfill
 from synod.metadata.transfer.resumed_runs import ResumedRunLoader
 from tests.laws.events import Continue, Detach, Evaluate, Maintain, Move, Promote, Sync, play, spooled_processes

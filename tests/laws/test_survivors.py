@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import synod
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.model import is_deleted
 from tests.laws.laws_support import BATCH_EXAMPLES, FRESH_EXAMPLES, law
 from tests.laws.survivors_support import log_trace, objects, resolve_in_run

@@ -14,8 +14,8 @@ import uvloop
 
 import synod
 from synod.metadata import AsyncMetadata
-from synod.metadata.attempts import starter as attempts
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
+from synod.metadata.runs.attempts import starter as attempts
 from tests.model import clusters, internals
 from tests.model.drivers import CommandLine, Rejected
 from tests.model.world import TIMEOUT_S

@@ -51,13 +51,13 @@ REASONS = {
         Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
         POST runs/log-inputs
     """,
-    "it reads or copies attempts and forks; see tests/unit/metadata/attempts/test_attempts.py": """
+    "it reads or copies attempts and forks; see tests/unit/metadata/runs/attempts/test_attempts.py": """
         Metadata.attempt_metrics, Metadata.attempts, Metadata.detach_attempt, Metadata.fork_source, Metadata.forks,
         Metadata.shared_metrics, md attempts
     """,
     "it does what the form runs/move does; tests/laws/test_survivors.py has all three": "Metadata.move_run, md move",
     "it is the command for a call that has a rule in tests/model/copies": "md backup, md import, md restore",
-    "it moves or converts a whole store; see tests/unit/metadata/backup": """
+    "it moves or converts a whole store; see tests/unit/metadata/transfer/backup": """
         Metadata.relocate, Metadata.upgrade, md relocate, md takeover, md upgrade
     """,
     "it writes a tag or a parameter that only MLflow's API reads; see tests/unit/metadata/mlflow": """

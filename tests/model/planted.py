@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from synod.metadata.assets.aliases import AliasStore
 from synod.metadata.index.changes import ChangeParser
+from synod.metadata.maintenance.space.garbage import FileGroup
+from synod.metadata.maintenance.space.planner import Planner
 from synod.metadata.metrics.truncation import PointTruncator
-from synod.metadata.space.garbage import FileGroup
-from synod.metadata.space.planner import Planner
 
 
 class PlantedBug(NamedTuple):

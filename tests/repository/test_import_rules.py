@@ -224,7 +224,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
     [
         ("replica", {"click", "grpc", "lmdb", "msgspec", "synod", "uvloop"}),
         ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client", "synod.cli", "synod.metadata"}),
-        ("synod.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
+        ("synod.metadata.api.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
         ("replica.driver.protocol_driver", {"grpc", "lmdb", "replica.storage", "uvloop"}),
         ("replica.kv", {"grpc", "lmdb", "uvloop"}),

@@ -32,7 +32,7 @@ WATCH_PAGE_WRITES = 16
 
 LAZY_MODULES = (
     "replica.gateways.etcd.gateway",
-    "synod.metadata.fluent",
+    "synod.metadata.api.fluent",
     "replica.client.transport.admin",
     "replica.wire.v1.peer_pb2_grpc",
 )

@@ -4,7 +4,7 @@ import itertools
 from unittest import mock
 
 import synod
-from synod.metadata.lifecycle import moves
+from synod.metadata.runs.lifecycle import moves
 
 
 def interrupted_move(after):

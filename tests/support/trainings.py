@@ -12,7 +12,7 @@ from contextlib import suppress
 import psutil
 
 import synod
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 
 TIMEOUT_S = 90
 

@@ -14,7 +14,7 @@ import msgspec
 from bench.load.metadata.ledger import RunLedger, metric_values
 from bench.workloads.config import Tracking
 from synod.metadata import Metadata, SyncRun
-from synod.metadata.fluent import start_run
+from synod.metadata.api.fluent import start_run
 from synod.metadata.model import RUN_TYPE
 
 EXPERIMENT: Final = "bench"

@@ -23,7 +23,7 @@ from bench.load.metadata.user import User
 from bench.workloads.calls import CALLS, WRITING_CALLS, call_sequence, needs_console
 from bench.workloads.config import Workload
 from synod.metadata import Metadata
-from synod.metadata.fluent import connect
+from synod.metadata.api.fluent import connect
 
 WARM_UP_THREADS: Final = 4
 """Users that connect at once. More would time out on a small machine."""

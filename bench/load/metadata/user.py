@@ -11,7 +11,7 @@ from bench.workloads.calls import PRECEDING, WRITING_CALLS
 from replica.client import AsyncStore, SynodError
 from replica.client.store import count_failovers
 from synod.metadata import Metadata
-from synod.metadata.fluent import connect
+from synod.metadata.api.fluent import connect
 
 
 class User:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect, connect_async
 from synod.metadata import AsyncMetadata, Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 
 BATCH: Final = 1000
 METRICS: Final = 4

@@ -35,7 +35,7 @@ from replica.storage.recovery import format_storage
 from replica.storage.snapshots.store import SnapshotStore
 from replica.system.children import python_command
 from synod.metadata import Metadata
-from synod.metadata.fluent import start_run
+from synod.metadata.api.fluent import start_run
 from synod.metadata.model import Artifact, Context
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.file_paths import hash_path, parse_path, to_location

@@ -28,7 +28,7 @@ from bench.micro.micro_metadata.mlflow_api import process_family
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from replica.client import connect
 from replica.client.artifact_roots import RootRecord, write_root
-from synod.metadata import fluent
+from synod.metadata.api import fluent
 from synod.metadata.storage.artifact_root import PROBE_FILE
 
 _MLFLOW_CLIENT: Final = """

@@ -22,7 +22,7 @@ from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times, process_fam
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.stored_runs import fill_postgresql, fill_synod, small_runs
 from deploy import Cluster
-from synod.metadata.fluent import runs
+from synod.metadata.api.fluent import runs
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

@@ -20,7 +20,7 @@ from bench.micro.harness import running_cluster
 from replica.client import connect_async
 from replica.system.platforms import peak_resident_bytes
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.query.lineage import Direction
 
 LAYER: Final = 1000

@@ -15,7 +15,7 @@ from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect_async
 from replica.system.children import python_command
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.model import RUN_TYPE, now_ms

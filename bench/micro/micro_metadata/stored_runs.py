@@ -15,11 +15,11 @@ from bench.micro.micro_metadata.console_search import WRITERS
 from bench.micro.micro_metadata.scale import log
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.identifiers import default_artifact_uri
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import ACTIVE, RunInfo
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, run_fields
 from synod.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
+from synod.metadata.model.identifiers import default_artifact_uri
 from synod.metadata.objects.params import write_params
 from synod.metadata.objects.spellings import parse_param
 from synod.metadata.storage.transaction import TransactionBuilder

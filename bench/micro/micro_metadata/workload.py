@@ -18,7 +18,7 @@ import msgspec
 from bench.workloads.config import load_workload
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.model import SERIAL_BITS, Artifact, Execution
 from synod.metadata.objects.writer import new_object
 

@@ -106,7 +106,7 @@ async def new_record(locator: RootLocator, location: str | None, consoles: tuple
     from synod.datasets.content.storage.console_files import ConsoleFiles
     from synod.filestore.sources import local_path
     from synod.metadata import InvalidValue
-    from synod.metadata.maintenance import to_root
+    from synod.metadata.maintenance.file_methods import to_root
     from synod.metadata.storage.artifact_root import PROBE_FILE
 
     locator.require_cluster()

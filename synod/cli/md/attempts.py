@@ -41,7 +41,7 @@ def attempts(
     """
     if (curves is not None and detach is not None) or (names and curves is None):
         raise click.UsageError("pass either --detach, or --curves and any --metric; nothing was changed")
-    from synod.metadata.run_names import find_run
+    from synod.metadata.api.run_names import find_run
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_run(metadata, ref)

@@ -71,7 +71,7 @@ def find_page(
 
 def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
     """Return the object that a REF argument names. Warns if it passes over a run of that name."""
-    from synod.metadata.run_names import find_object
+    from synod.metadata.api.run_names import find_object
 
     found = find_object(metadata, ref, at=at, prefer_run=prefer_run)
     warn_of_hidden_run(metadata, ref, found, at=at)
@@ -80,7 +80,7 @@ def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run:
 
 def warn_of_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: int | None = None) -> None:
     """Warn if REF was taken as a model or data set, although it is also the name of a run."""
-    from synod.metadata.run_names import hides_run
+    from synod.metadata.api.run_names import hides_run
 
     if hides_run(metadata, ref, found, at=at):
         warning = f"warning: {ref} means {found.label} here; for the run of that name, write synod.run:{ref}"
@@ -95,7 +95,7 @@ def with_current_metrics(metadata: Metadata, found: Iterable[AnyObject], revisio
     from msgspec.structs import replace
 
     from synod.metadata.model import MODEL_TYPE, PURGED, Artifact
-    from synod.metadata.scores.version_metrics import VersionMetrics
+    from synod.metadata.runs.scores.version_metrics import VersionMetrics
 
     objects = {each.id: each for each in found}
     models = [each for each in objects.values() if isinstance(each, Artifact) and each.type == MODEL_TYPE]

@@ -194,7 +194,7 @@ def lineage(
     **connection: Any,
 ) -> None:
     """Print the lineage of an object as a tree."""
-    from synod.metadata.rendering.graphs import dot, svg, tree
+    from synod.metadata.query.rendering.graphs import dot, svg, tree
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
@@ -271,7 +271,7 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
     from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-    from synod.metadata.scores.version_metrics import ordered_metric
+    from synod.metadata.runs.scores.version_metrics import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     sorted_by = ordered_metric(order_by or "version")

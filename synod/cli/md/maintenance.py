@@ -51,8 +51,8 @@ def check(*, with_files: bool, artifacts: str | None, at: int | None, as_json: b
     Without --files, files that are missing on this machine give a warning, and object stores are not contacted.
     """
     from synod.metadata.assets.stored_files import describe_empty_models
-    from synod.metadata.check import check as check_keys
-    from synod.metadata.file_check import check_files
+    from synod.metadata.maintenance.check import check as check_keys
+    from synod.metadata.maintenance.file_check import check_files
     from synod.metadata.storage.database import Database
 
     prefix = connection["prefix"]

@@ -215,7 +215,7 @@ def _metric_text(run: AnyObject, summaries: Mapping[str, MetricSummary], field: 
 @store_options
 def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print a summary of a run's metrics, or every point of the metric NAME."""
-    from synod.metadata.run_names import find_object
+    from synod.metadata.api.run_names import find_object
 
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")

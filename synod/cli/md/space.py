@@ -46,7 +46,7 @@ artifacts_option = click.option(
 
 def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) -> AnyObject:
     """Return the object to delete from. A name that it shares with another is an error."""
-    from synod.metadata.errors import NotFound
+    from synod.metadata.model.errors import NotFound
 
     revision = metadata.revision()
     # `delete` takes no run's name: repeated, it would delete the run that is named like the deleted model.
@@ -66,7 +66,7 @@ def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) ->
 
 
 def _print_report(report: Deletion, *, as_json: bool) -> None:
-    from synod.metadata.space.reports import describe_deletion
+    from synod.metadata.maintenance.space.reports import describe_deletion
 
     for line in [json_text(to_builtins(report))] if as_json else map(printable, describe_deletion(report)):
         click.echo(line)
@@ -144,7 +144,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     So does its history, which has the earlier properties.
     """
     from synod.metadata.backend import Backend
-    from synod.metadata.space.deleter import default_policy, purge_artifact
+    from synod.metadata.maintenance.space.deleter import default_policy, purge_artifact
 
     async def run(store: AsyncStore) -> Deletion:
         backend = Backend(store, prefix=connection["prefix"])
@@ -261,7 +261,7 @@ def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> i
 @store_options
 def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any) -> None:
     """Print where the space is, by category, experiment and run, and what gc would free."""
-    from synod.metadata.space.reports import format_bytes
+    from synod.metadata.maintenance.space.reports import format_bytes
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         space = metadata.usage(limit=limit, artifacts=artifacts)

@@ -176,7 +176,7 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or a run's file or directory NAME, and print its path."""
     from synod.datasets.content import ContentError
-    from synod.metadata.run_names import find_files
+    from synod.metadata.api.run_names import find_files
     from synod.metadata.tracking.artifacts.files import fetch_files
 
     try:
@@ -199,7 +199,7 @@ def logs(*, ref: str, experiment: str | None, follow: bool, as_json: bool, **con
     REF is the run's id, number or name. With --json, each piece of text is an object on a line of its own.
     """
     from synod.datasets.content import ContentError
-    from synod.metadata.run_names import find_run
+    from synod.metadata.api.run_names import find_run
     from synod.metadata.tracking.capture.logs import LogReader
 
     try:

@@ -37,7 +37,7 @@ from synod.filestore.errors import NoData
 from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import SHA256, hash_file, stat
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AlreadyExists, InvalidValue
+from synod.metadata.model.errors import AlreadyExists, InvalidValue
 from synod.metadata.storage.artifact_root import PROBE_FILE, cluster_name
 from synod.metadata.storage.file_paths import hash_path, is_pinned, parse_path, to_location
 from synod.metadata.storage.file_storage import StoredDirectory

@@ -15,7 +15,7 @@ from fsspec.asyn import sync
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.s3 import PARTS_MAX
 from synod.filestore.sources import Source
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
 
 PART_BYTES: Final = 8 << 20
 """Small, because a client that has sent its last byte waits in silence for the parts in flight."""

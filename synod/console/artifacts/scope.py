@@ -23,10 +23,10 @@ from synod.console.artifacts.tree import FileTree
 from synod.console.auth.rights import request_rights
 from synod.filestore.sources import Source
 from synod.metadata.backend import Backend
-from synod.metadata.errors import NotFound
-from synod.metadata.identifiers import external_id_of, padded_native_id
-from synod.metadata.lifecycle.experiments import read_artifact_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from synod.metadata.model.errors import NotFound
+from synod.metadata.model.identifiers import external_id_of, padded_native_id
+from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage.file_access import ForeignFileFinder, NamedFiles, StoreAccess
 from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
 from synod.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414

@@ -12,9 +12,9 @@ from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
 from synod.console.auth.rights import request_rights
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue
-from synod.metadata.teams.files import DirectFiles
-from synod.metadata.teams.removal import unfinished_removals
+from synod.metadata.maintenance.teams.files import DirectFiles
+from synod.metadata.maintenance.teams.removal import unfinished_removals
+from synod.metadata.model.errors import InvalidValue
 
 
 async def measure_team(root: str, _backend: Backend, request: Request, _path: str) -> object:

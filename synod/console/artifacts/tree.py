@@ -31,8 +31,8 @@ from synod.metadata.assets.file_tree import (
     visible_layers,
 )
 from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.run_directories import RunDirectory
 from synod.metadata.model import FILE_TYPE
+from synod.metadata.runs.lifecycle.run_directories import RunDirectory
 from synod.metadata.storage.file_paths import enclosing_paths
 from synod.metadata.storage.keys import EdgeCode, trailing_id, type_range
 from synod.metadata.storage.listing_cache import ListingCache, written_keys, written_objects

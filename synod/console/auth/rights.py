@@ -23,7 +23,7 @@ from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
 from replica.kv.auth.rights import token_rights
 from replica.kv.operations import Range, prefix_end
 from synod.metadata import AsyncMetadata
-from synod.metadata.errors import TeamRemoved
+from synod.metadata.model.errors import TeamRemoved
 from synod.metadata.storage.database import token_name, user_name
 
 T = TypeVar("T")

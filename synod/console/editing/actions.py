@@ -14,8 +14,8 @@ from synod.console.tables.columns import note_tag
 from synod.console.web.forms import read_form, referring_path
 from synod.metadata import Artifact, AsyncMetadata, Context, Execution, InvalidValue
 from synod.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
-from synod.metadata.lifecycle.trash import set_experiment_deleted
 from synod.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
+from synod.metadata.runs.lifecycle.trash import set_experiment_deleted
 
 Action = Callable[[AsyncMetadata, int, Mapping[str, str]], Awaitable[object]]
 

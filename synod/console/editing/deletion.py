@@ -12,11 +12,11 @@ from synod.console.artifacts.scope import removable_locations
 from synod.console.rendering import render_page
 from synod.console.web.forms import local_path, read_form, referring_path
 from synod.metadata import AsyncMetadata
+from synod.metadata.maintenance.space.collector import Policy
+from synod.metadata.maintenance.space.deleter import delete_selection
+from synod.metadata.maintenance.space.planner import Scope
+from synod.metadata.maintenance.space.reports import describe_deletion
 from synod.metadata.model import AnyObject, is_deleted
-from synod.metadata.space.collector import Policy
-from synod.metadata.space.deleter import delete_selection
-from synod.metadata.space.planner import Scope
-from synod.metadata.space.reports import describe_deletion
 from synod.metadata.storage.file_paths import to_location
 
 _TABLES: Final = {"execution": "/runs", "artifact": "/artifacts", "context": "/experiments"}

@@ -21,13 +21,13 @@ from synod.console.pages.tables import list_experiments
 from synod.console.rendering import redirect, render_page
 from synod.console.web.forms import local_path, read_form, referring_path
 from synod.metadata import AsyncMetadata, Execution, NotFound
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import logger
-from synod.metadata.lifecycle.belongings import read_children
-from synod.metadata.lifecycle.editing import begin_move, complete_moves, rename_run
-from synod.metadata.lifecycle.experiments import read_experiments_of_all
-from synod.metadata.lifecycle.trash import set_run_deleted
 from synod.metadata.model import AnyObject
+from synod.metadata.model.errors import logger
+from synod.metadata.runs.lifecycle.belongings import read_children
+from synod.metadata.runs.lifecycle.editing import begin_move, complete_moves, rename_run
+from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.runs.lifecycle.trash import set_run_deleted
+from synod.metadata.storage.batching import map_concurrently
 
 ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
 

@@ -13,7 +13,7 @@ from replica.text.output import natural_key
 from synod.console.rendering import build_url, redirect
 from synod.console.web.forms import local_path, read_form, referring_path
 from synod.metadata import AlreadyExists, AsyncMetadata, InvalidValue
-from synod.metadata.properties import validate_name
+from synod.metadata.objects.properties import validate_name
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
 from synod.metadata.storage.transaction import TransactionBuilder

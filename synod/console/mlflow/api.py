@@ -29,10 +29,10 @@ from synod.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
 from synod.console.stores.callers import CallerPool
 from synod.console.web.teams import NATIVE_API, NO_TEAM, lacks_team
 from synod.filestore import errors as content_errors
-from synod.metadata import errors as metadata_errors
 from synod.metadata.mlflow.api.errors import MlflowError, invalid
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.mlflow.api.validation import require
+from synod.metadata.model import errors as metadata_errors
 
 MLFLOW_VERSION: Final = "3.18.0"
 """The release of MLflow whose API this follows. Clients choose their calls by it."""

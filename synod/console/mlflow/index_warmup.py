@@ -17,14 +17,14 @@ from synod.console.auth.rights import Caller
 from synod.console.pages.table_query import NEWEST, TableQuery
 from synod.console.stores.callers import CallerPool
 from synod.metadata import FilterError
-from synod.metadata.errors import TeamRemoved
-from synod.metadata.identifiers import mlflow_experiment_id
 from synod.metadata.index import engine
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.throttle import THROTTLE, Throttle
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.errors import MlflowError
 from synod.metadata.model import Context, is_deleted
+from synod.metadata.model.errors import TeamRemoved
+from synod.metadata.model.identifiers import mlflow_experiment_id
 
 T = TypeVar("T")
 

@@ -25,11 +25,11 @@ from synod.console.mlflow.uploads import ArtifactUploads
 from synod.console.mlflow.version_downloads import check_listing, download_uri, own_directory, require_complete
 from synod.console.mlflow.version_files import create_version
 from synod.metadata import Artifact
-from synod.metadata.identifiers import PROXY
+from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.mlflow.api.errors import invalid, not_found
 from synod.metadata.mlflow.api.models.run_models import RunModel, find_run_model
 from synod.metadata.mlflow.api.store import MlflowStore
-from synod.metadata.space.released import read_deleted
+from synod.metadata.model.identifiers import PROXY
 from synod.metadata.storage.file_paths import pinned_copy
 
 DECODED_DIRECTORIES_MAX: Final = 32

@@ -10,10 +10,10 @@ from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
-from synod.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
+from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from synod.metadata.storage.file_paths import is_pinned
 from synod.metadata.uploads.files import upload_id
 

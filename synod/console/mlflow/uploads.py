@@ -21,8 +21,8 @@ from synod.metadata import Artifact, AsyncMetadata
 from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.assets.models import SOURCE_ROLE
 from synod.metadata.backend import Backend
-from synod.metadata.errors import NotFound, WrongState
 from synod.metadata.mlflow.api.store import MlflowStore
+from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.objects.file_registry import Content
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.storage.keys import EdgeCode, trailing_id, type_prefix

@@ -15,10 +15,10 @@ from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
 from synod.filestore.listing import abbreviate
 from synod.filestore.sources import local_path
 from synod.metadata import Artifact
-from synod.metadata.identifiers import PROXY
 from synod.metadata.mlflow.api.errors import MlflowError, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import DETAILS_PROPERTY
+from synod.metadata.model.identifiers import PROXY
 from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.storage.keys import trailing_id, type_prefix

@@ -25,11 +25,11 @@ from synod.filestore.files import File
 from synod.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
 from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads
+from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.models.sources import Source
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
-from synod.metadata.space.released import read_deleted
 from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
 from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder

@@ -24,8 +24,8 @@ from synod.console.tables.groups import MeanCurve, RunGroup
 from synod.console.tables.labels import read_labels
 from synod.console.tables.related import read_summaries
 from synod.metadata import AsyncMetadata
-from synod.metadata.attempts.history import RunHistory
 from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.runs.attempts.history import RunHistory
 
 COMPARED_MAX: Final = 50
 """Runs on one plot, or in one mean curve."""

@@ -26,8 +26,8 @@ from synod.console.tables.related import read_experiments
 from synod.datasets.content import ContentError, NoData, UnsafeName
 from synod.metadata import Artifact, AsyncMetadata, Execution
 from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.run_directories import read_run_directory
 from synod.metadata.model import PURGED, AnyObject
+from synod.metadata.runs.lifecycle.run_directories import read_run_directory
 from synod.metadata.tracking.capture.logs import tracebacks_of
 from synod.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
 

@@ -13,7 +13,7 @@ from synod.console.plots.lineage_layout import arrange
 from synod.console.rendering import render_page
 from synod.metadata import AsyncMetadata
 from synod.metadata.model import FILE_TYPE
-from synod.metadata.results import Lineage
+from synod.metadata.model.results import Lineage
 
 NODES_MAX: Final = 300
 """Nodes that are drawn. Those with further neighbours are marked."""

@@ -26,9 +26,9 @@ from synod.console.tables.labels import read_labels
 from synod.datasets.content import NoData
 from synod.metadata import Artifact, AsyncMetadata, Execution
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.attempts.media import IMAGES_TAG, TABLES_TAG, listed_tables
-from synod.metadata.batching import map_concurrently
-from synod.metadata.space.released import read_deleted
+from synod.metadata.maintenance.space.released import read_deleted
+from synod.metadata.runs.attempts.media import IMAGES_TAG, TABLES_TAG, listed_tables
+from synod.metadata.storage.batching import map_concurrently
 
 HISTOGRAMS_MAX: Final = 100
 """In one request."""

@@ -22,7 +22,7 @@ from synod.metadata.index.view import View
 from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
 from synod.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
 from synod.metadata.query.indexed_models import IndexedModels
-from synod.metadata.scores.version_metrics import (
+from synod.metadata.runs.scores.version_metrics import (
     VersionMetrics,
     describe_doubt,
     ordered_metric,

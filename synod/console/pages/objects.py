@@ -20,10 +20,10 @@ from synod.console.rendering import build_url, object_url, redirect, render_page
 from synod.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from synod.console.tables.related import for_display, read_summaries
 from synod.metadata import AsyncMetadata, Edge, Execution, TypeDef
-from synod.metadata.homes import choose_home
 from synod.metadata.model import FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary
+from synod.metadata.model.homes import choose_home
 from synod.metadata.query.plan import RelatedData
-from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.keys import type_number
 from synod.metadata.tracking.capture.logs import tracebacks_of
 

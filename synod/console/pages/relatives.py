@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from synod.metadata import AsyncMetadata, Execution, ForkSource, TypeDef
-from synod.metadata.attempts.forks import SOURCE_TAG
-from synod.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
+from synod.metadata.runs.attempts.forks import SOURCE_TAG
+from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, with_creator
 
 
 class RunRelatives(msgspec.Struct, frozen=True):

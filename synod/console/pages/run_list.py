@@ -16,10 +16,10 @@ from synod.console.tables.columns import quote_metric
 from synod.console.tables.labels import label_runs, number_namesakes, split_labels
 from synod.console.tables.related import for_display
 from synod.metadata import AsyncMetadata, Page
-from synod.metadata.attempts.forks import SOURCE_TAG
 from synod.metadata.metrics.ranking import find_direction, rank_metrics
 from synod.metadata.model import LATER_FAILURE_TAG, AnyObject, TypeDef
 from synod.metadata.query.plan import RelatedData
+from synod.metadata.runs.attempts.forks import SOURCE_TAG
 
 CHOICES_MAX: Final = 50
 """Metrics in the menu that ranks the list."""

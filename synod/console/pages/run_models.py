@@ -9,7 +9,7 @@ import msgspec
 
 from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
 from synod.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
-from synod.metadata.scores.version_metrics import (
+from synod.metadata.runs.scores.version_metrics import (
     describe_doubt,
     ordered_metric,
     sort_versions,

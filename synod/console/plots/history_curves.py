@@ -16,15 +16,15 @@ from replica.text.output import printable
 from synod.console.plots.curves import Curve, draw_curve
 from synod.console.plots.x_metric import values_at
 from synod.metadata import Point
-from synod.metadata.attempts.history import RunHistory, attribute
-from synod.metadata.attempts.selections import PointSelection, select_attempt, select_shared
 from synod.metadata.backend import Backend
-from synod.metadata.batching import batched
 from synod.metadata.metrics.archive import Entry, EntryPool
 from synod.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column
 from synod.metadata.metrics.envelopes import BUCKET_POINTS_MIN, Bucket, to_buckets
 from synod.metadata.metrics.names import is_system_metric
 from synod.metadata.metrics.series import STEP_MAX
+from synod.metadata.runs.attempts.history import RunHistory, attribute
+from synod.metadata.runs.attempts.selections import PointSelection, select_attempt, select_shared
+from synod.metadata.storage.batching import batched
 
 EXACT_POINTS_MAX: Final = 20_000
 """A longer curve is drawn from buckets until it is zoomed."""

@@ -12,7 +12,6 @@ import msgspec
 
 from synod.console.tables.hyperparameters import is_output_name
 from synod.metadata import FilterError
-from synod.metadata.lifecycle.records import KEY_TAG
 from synod.metadata.metrics.ranking import rank_metrics, relevance_of
 from synod.metadata.model import (
     AUTHOR_PROPERTY,
@@ -34,6 +33,7 @@ from synod.metadata.objects.tags import NOTE
 from synod.metadata.query.filters import NAMESPACES
 from synod.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
 from synod.metadata.query.syntax import Field
+from synod.metadata.runs.lifecycle.records import KEY_TAG
 
 SELECTED_MAX: Final = 30
 

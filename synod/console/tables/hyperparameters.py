@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from synod.metadata.properties import is_nan
+from synod.metadata.objects.properties import is_nan
 
 _SEED: Final = re.compile(r"(?:^|[._/ -])(?:seed|seed_everything|random_state)$", re.IGNORECASE)
 

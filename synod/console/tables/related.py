@@ -10,10 +10,10 @@ import msgspec
 
 from synod.console.tables.columns import SpelledNumber
 from synod.metadata import AsyncMetadata, Context
-from synod.metadata.errors import StaleRevision
-from synod.metadata.homes import choose_home
 from synod.metadata.metrics.summaries import summarize
 from synod.metadata.model import AnyObject, MetricSummary
+from synod.metadata.model.errors import StaleRevision
+from synod.metadata.model.homes import choose_home
 from synod.metadata.objects.params import read_params
 from synod.metadata.objects.spellings import TextColumns, logged_text
 from synod.metadata.query.indexed_related import IndexedRelatedReader

@@ -259,7 +259,7 @@ def storage(url: str | None = None, *, name: str = "optuna", patience_s: float =
     """
     options: OptionFields = {}
     if url is None:
-        from synod.metadata.fluent import environment_connection
+        from synod.metadata.api.fluent import environment_connection
 
         url, options = environment_connection()
     return JournalStorage(SynodBackend(url, name=name, patience_s=patience_s, options=options))

@@ -16,12 +16,10 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.text.asset_names import split_name
-from synod.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
 from synod.metadata.assets.ordering import AliasChange, Stamp
 from synod.metadata.assets.promotion_log import PromotionLog
 from synod.metadata.assets.references import LATEST, Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
-from synod.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState
 from synod.metadata.model import (
     DRAFT,
     MODEL_TYPE,
@@ -33,6 +31,8 @@ from synod.metadata.model import (
     asset_name_of,
     now_ms,
 )
+from synod.metadata.model.arguments import as_text, as_tuple, id_of, needs_lookup
+from synod.metadata.model.errors import AliasMoved, InvalidValue, NotFound, WrongState
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database, reclaiming
 from synod.metadata.storage.keys import ALIAS, validate_text

@@ -16,11 +16,11 @@ from replica.client import SynodError
 from replica.extras import extra
 from replica.system.platforms import home
 from synod.datasets.interfaces import ANNOTATION, SPLIT
-from synod.metadata.arguments import as_text, id_of
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
-from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, AssetKind, Bump, Ref
+from synod.metadata.model.arguments import as_text, id_of
+from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import TagStore

@@ -15,8 +15,8 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import RESERVED
+from synod.metadata.model.errors import InvalidValue
 
 MediaKind: TypeAlias = Literal["images", "figures", "tables", "histograms"]
 """Each is also the name of a directory."""

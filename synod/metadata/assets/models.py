@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from synod.metadata.arguments import id_of, one_of
 from synod.metadata.assets.aliases import AliasStore
 from synod.metadata.assets.ordering import Stamp
 from synod.metadata.assets.promotion_log import PromotionLog, StageMove
@@ -29,7 +28,6 @@ from synod.metadata.assets.stages import (
     stage_of,
 )
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.errors import InvalidValue, NotFound, WrongState, referenced
 from synod.metadata.model import (
     ARCHIVED,
     FILE_TYPE,
@@ -46,6 +44,8 @@ from synod.metadata.model import (
     asset_name_of,
     now_ms,
 )
+from synod.metadata.model.arguments import id_of, one_of
+from synod.metadata.model.errors import InvalidValue, NotFound, WrongState, referenced
 from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import TagStore, decode_tag

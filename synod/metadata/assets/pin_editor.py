@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from replica.client import KeyValue
 from synod.metadata.assets.version_copier import VersionCopier
-from synod.metadata.errors import InvalidValue, WrongState, missing_object
 from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Promotion, Version, asset_name_of, now_ms
+from synod.metadata.model.errors import InvalidValue, WrongState, missing_object
 from synod.metadata.storage.codec import decode_object, encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import (

@@ -15,8 +15,8 @@ from synod.metadata.assets.pin_editor import PinEditor
 from synod.metadata.assets.request_order import RequestOrder
 from synod.metadata.assets.version_copier import VersionCopier
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.errors import Protected, pinned_version
 from synod.metadata.model import ACTIVE_STAGES, PURGED, Artifact, asset_name_of
+from synod.metadata.model.errors import Protected, pinned_version
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import (
     AliasMove,

@@ -18,8 +18,8 @@ from replica.client.errors import Closed, Compacted, Indefinite, Overloaded, Una
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from synod.metadata.assets.promotions import Pointer, PromotionStore, validate_pointer
-from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, Promotion
+from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.database import Database
 

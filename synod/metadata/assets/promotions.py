@@ -16,14 +16,14 @@ from msgspec.structs import replace
 
 from replica.kv.operations import prefix_end
 from replica.text.asset_names import split_name
-from synod.metadata.arguments import as_int, one_of
 from synod.metadata.assets.aliases import AliasStore
 from synod.metadata.assets.models import ARCHIVED_PER_TRANSACTION, ModelStore
 from synod.metadata.assets.promotion_log import PromotionLog, decode_promotion
 from synod.metadata.assets.stages import ACTIVE_STAGES, NO_STAGE
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.errors import NotFound, WrongState
 from synod.metadata.model import NAME_BYTES_MAX, PURGED, Artifact, Asset, Promotion, Ref, now_ms
+from synod.metadata.model.arguments import as_int, one_of
+from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import validate_text
 from synod.metadata.storage.pin_records import PinRecord, PointerName

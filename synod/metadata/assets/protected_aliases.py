@@ -14,12 +14,10 @@ from msgspec.structs import replace
 
 from replica.client.auth import LEVEL_5
 from replica.client.errors import Unsupported
-from synod.metadata.arguments import one_of
 from synod.metadata.assets.aliases import AliasStore, validate_alias, validate_word
 from synod.metadata.assets.models import is_registered
 from synod.metadata.assets.pin_guard import PinGuard
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.errors import InvalidValue, NotFound, PartlyProtected, Superseded, WrongState, logger
 from synod.metadata.model import (
     ACTIVE_STAGES,
     MODEL_TYPE,
@@ -29,6 +27,8 @@ from synod.metadata.model import (
     ProtectionRule,
     asset_name_of,
 )
+from synod.metadata.model.arguments import one_of
+from synod.metadata.model.errors import InvalidValue, NotFound, PartlyProtected, Superseded, WrongState, logger
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import validate_text
 from synod.metadata.storage.pin_records import PinRecord, PointerName, ProtectionPolicy, encode_policy

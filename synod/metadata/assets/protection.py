@@ -8,11 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.client.auth import ALL_KEYS, PROTECTED_PREFIX
-from synod.metadata.batching import batched
-from synod.metadata.errors import InvalidValue, WrongState
 from synod.metadata.model import MODEL_TYPE
+from synod.metadata.model.errors import InvalidValue, WrongState
 from synod.metadata.objects.file_registry import reference_of
 from synod.metadata.objects.types import TypeCatalog
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import LAYOUT_3

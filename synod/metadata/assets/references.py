@@ -11,10 +11,7 @@ from typing import Final
 
 from replica.client import KeyValue
 from replica.text.asset_names import split_name
-from synod.metadata.arguments import NUMBER, id_of, needs_lookup
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.errors import InvalidValue, NotFound, StaleRevision
-from synod.metadata.identifiers import is_external_run_id, padded_native_id
 from synod.metadata.model import (
     EXPERIMENT,
     MODEL_TYPE,
@@ -30,6 +27,9 @@ from synod.metadata.model import (
     asset_name_of,
     is_deleted,
 )
+from synod.metadata.model.arguments import NUMBER, id_of, needs_lookup
+from synod.metadata.model.errors import InvalidValue, NotFound, StaleRevision
+from synod.metadata.model.identifiers import is_external_run_id, padded_native_id
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.database import Database

@@ -20,8 +20,8 @@ from synod.metadata.assets.aliases import AliasStore
 from synod.metadata.assets.promotion_log import PromotionLog
 from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.versions import PURGED_WITH_MODEL, AssetStore
-from synod.metadata.errors import AlreadyExists
 from synod.metadata.model import ARCHIVED, PURGED, Asset, now_ms
+from synod.metadata.model.errors import AlreadyExists
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import trailing_id

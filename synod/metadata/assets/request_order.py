@@ -19,8 +19,8 @@ from collections.abc import Sequence
 
 from synod.metadata.assets.aliases import AliasStore, decode_change
 from synod.metadata.assets.ordering import Stamp
-from synod.metadata.errors import Superseded
 from synod.metadata.model import ACTIVE_STAGES, asset_name_of
+from synod.metadata.model.errors import Superseded
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import AliasMove, PointerName, StageAssignment
 from synod.metadata.storage.transaction import TransactionBuilder

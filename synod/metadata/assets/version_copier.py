@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from synod.metadata.assets.copy_jobs import CopyJob, FinishedCopy
 from synod.metadata.assets.mounted_versions import find_mounting_run
-from synod.metadata.errors import WrongState
 from synod.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
+from synod.metadata.model.errors import WrongState
 from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.objects.tags import decode_tags
 from synod.metadata.storage.addresses import to_address

@@ -19,10 +19,8 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from synod.metadata.arguments import as_tuple, id_of, one_of
 from synod.metadata.assets.promotion_log import PromotionLog, StageMove
 from synod.metadata.assets.stages import stage_of
-from synod.metadata.errors import InvalidValue, NotFound, WrongState, referenced
 from synod.metadata.model import (
     ARCHIVED,
     ASSET_KINDS,
@@ -46,6 +44,8 @@ from synod.metadata.model import (
     Version,
     now_ms,
 )
+from synod.metadata.model.arguments import as_tuple, id_of, one_of
+from synod.metadata.model.errors import InvalidValue, NotFound, WrongState, referenced
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.objects.types import TypeCatalog

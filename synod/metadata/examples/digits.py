@@ -20,7 +20,7 @@ from typing import Any
 from replica.client import connect
 from replica.extras import extra
 from synod.metadata import Artifact, Lineage, Metadata, NotFound
-from synod.metadata.rendering.graphs import dot, tree
+from synod.metadata.query.rendering.graphs import dot, tree
 
 with extra("examples"):
     import numpy as np

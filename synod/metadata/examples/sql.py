@@ -23,7 +23,7 @@ from synod.datasets.inspection.examples.grammar import RULES, START, lark_gramma
 from synod.datasets.inspection.examples.network import Network, train
 from synod.datasets.inspection.records import digest
 from synod.metadata import Metadata
-from synod.metadata.rendering.graphs import tree
+from synod.metadata.query.rendering.graphs import tree
 
 WORDS: Final = ("SELECT", "FROM", "WHERE", "AND", "OR", "ORDER", "BY", "DESC", "LIMIT", "MAX", "COUNT", "AVG")
 HYPOTHESES: Final = 100

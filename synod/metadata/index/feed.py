@@ -17,9 +17,9 @@ from replica.client import Get, KeyValue, Range
 from replica.client.errors import Compacted, FutureRevision, SynodError, Unsupported
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Got, WatchBatch, prefix_end
-from synod.metadata.errors import StaleRevision
 from synod.metadata.index.changes import ChangeParser, ChangeSet
 from synod.metadata.index.sql import IndexLost, SqlFile, scalar
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.storage.database import Database
 
 REOPEN_AFTER_S: Final = 0.05

@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.index.changes import ChangeSet
 from synod.metadata.index.definitions import Aspect, Key, Partition
 from synod.metadata.index.sql import SqlFile, insert_rows, scalar, to_json
+from synod.metadata.storage.batching import batched, map_concurrently
 
 SCRATCH: Final = "~"
 """Begins the name of a partition that serves a single search."""

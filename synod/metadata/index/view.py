@@ -9,7 +9,6 @@ from functools import partial
 from itertools import compress
 from typing import Any, Final, TypeVar
 
-from synod.metadata.batching import batched
 from synod.metadata.index.cells import CellTable, id_of, listed, select_entries
 from synod.metadata.index.changes import ChangeSet
 from synod.metadata.index.definitions import Aspect, Entry, Key, Projection
@@ -18,6 +17,7 @@ from synod.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_
 from synod.metadata.index.scans import Bound, RankScan, select_bounds
 from synod.metadata.index.sql import SqlFile, scalar, to_json
 from synod.metadata.index.throttle import THROTTLE
+from synod.metadata.storage.batching import batched
 
 T = TypeVar("T")
 

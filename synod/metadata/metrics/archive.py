@@ -18,10 +18,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from synod.metadata.batching import batched
 from synod.metadata.metrics.columns import COLUMN_POINTS, decode_column, encode_column
 from synod.metadata.metrics.rows import Series
 from synod.metadata.model import Point
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import encode
 
 BLOCK_BYTES: Final = 256 << 10

@@ -9,13 +9,13 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.metrics.chunks import ChunkStore, decode_chunk
 from synod.metadata.metrics.columns import by_step, decode_column
 from synod.metadata.metrics.rows import Tail, TailReader
 from synod.metadata.metrics.series import SeriesReader
 from synod.metadata.metrics.summaries import decode_summary, watermark_of
 from synod.metadata.model import Point
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import CONVERTED, MERGED_WRITER, trailing_id
 from synod.metadata.storage.point_keys import chunk_name, parse_column

@@ -19,7 +19,6 @@ from cachetools import LRUCache
 
 from replica.client import Compare, Delete, KeyValue, Put
 from replica.kv.operations import Transaction, prefix_end
-from synod.metadata.errors import StaleRevision
 from synod.metadata.metrics import columns, envelopes
 from synod.metadata.metrics.guard import OPERATIONS_MAX, Fence, OwnerGuard
 from synod.metadata.metrics.rewrite import Rewrite, run_rewrite
@@ -33,6 +32,7 @@ from synod.metadata.metrics.summaries import (
     replacement_writes,
 )
 from synod.metadata.model import Point
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.storage import point_keys
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database

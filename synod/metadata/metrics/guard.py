@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 from replica.client import Compare, Get, KeyValue
 from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transacted, Transaction
-from synod.metadata.errors import NotFound, resumed_elsewhere
+from synod.metadata.model.errors import NotFound, resumed_elsewhere
 from synod.metadata.storage.database import Database
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX - 6

@@ -21,7 +21,6 @@ import msgspec
 from replica.client import Delete, Put
 from replica.client.errors import Compacted, Conflict
 from replica.kv.operations import Condition, DeleteRange, prefix_end
-from synod.metadata.errors import RunLost
 from synod.metadata.metrics.appender import Appender
 from synod.metadata.metrics.archive import BLOCK_BYTES, Entry, EntryPool, point_key
 from synod.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column, encode_column
@@ -30,6 +29,7 @@ from synod.metadata.metrics.rows import Series
 from synod.metadata.metrics.series import STEP_MAX, SeriesReader
 from synod.metadata.metrics.truncation import PointTruncator
 from synod.metadata.model import Point
+from synod.metadata.model.errors import RunLost
 from synod.metadata.storage import archive_keys
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import ATTEMPTS, PAUSE_MAX_S, Database

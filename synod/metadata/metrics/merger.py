@@ -27,7 +27,6 @@ from replica.client.errors import Conflict, SynodError
 from replica.client.ranges import successor
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Add, DeleteRange, Simple, prefix_end
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.metrics import columns, envelopes
 from synod.metadata.metrics.rewrite import WRITES_MAX, Rewrite, run_rewrite
 from synod.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail
@@ -39,6 +38,7 @@ from synod.metadata.metrics.summaries import (
     watermark_of,
 )
 from synod.metadata.metrics.tail_summaries import summary_weight
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import MERGED, MERGED_WRITER, trailing_id
 

@@ -15,9 +15,6 @@ from typing import Annotated, Any, Final, TypeAlias, cast
 import msgspec
 
 from replica.kv.operations import Simple
-from synod.metadata.arguments import as_dict, as_int, as_tuple, id_of
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue, RunLost
 from synod.metadata.metrics.appender import Appender
 from synod.metadata.metrics.chunks import ChunkStore, by_window
 from synod.metadata.metrics.columns import by_step
@@ -27,7 +24,10 @@ from synod.metadata.metrics.rows import Series
 from synod.metadata.metrics.series import STEP_MAX, SeriesReader
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import NAME_BYTES_MAX, Point, Ref
-from synod.metadata.results import Curve, Curves, PackedCurve
+from synod.metadata.model.arguments import as_dict, as_int, as_tuple, id_of
+from synod.metadata.model.errors import InvalidValue, RunLost
+from synod.metadata.model.results import Curve, Curves, PackedCurve
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import validate_text
 

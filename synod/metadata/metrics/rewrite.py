@@ -15,8 +15,8 @@ from typing import Final
 from replica.client import Put, Unchanged
 from replica.client.errors import Compacted, Conflict
 from replica.kv.operations import Condition, Simple, prefix_end
-from synod.metadata.errors import NotFound
 from synod.metadata.metrics.guard import OPERATIONS_MAX, Fence, OwnerGuard
+from synod.metadata.model.errors import NotFound
 from synod.metadata.storage.database import ATTEMPTS, PAUSE_MAX_S, Database
 
 WRITES_MAX: Final = OPERATIONS_MAX - 5

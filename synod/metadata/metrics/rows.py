@@ -22,10 +22,10 @@ from cachetools import LRUCache
 from replica.client import KeyValue, Put, Range
 from replica.client.ranges import FEW_KEYS, successor
 from replica.kv.operations import Add, prefix_end
-from synod.metadata.errors import StaleRevision
 from synod.metadata.metrics.columns import byte_planes
 from synod.metadata.metrics.name_lists import RowCompressor, decompress, list_digest
 from synod.metadata.model import Point
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import MLFLOW_WRITER, Keys, leading_id, trailing_id

@@ -20,13 +20,13 @@ from typing import Final
 import msgspec
 
 from replica.client import Delete, KeyValue, Put
-from synod.metadata.arguments import as_tuple, id_of
-from synod.metadata.batching import map_concurrently
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.rows import Row, TailReader, points_in
 from synod.metadata.metrics.tail_summaries import TailSummaryStore
 from synod.metadata.model import MetricSummary, Point, Ref
-from synod.metadata.results import Summaries
+from synod.metadata.model.arguments import as_tuple, id_of
+from synod.metadata.model.results import Summaries
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import MERGED_WRITER, Keys, trailing_id

@@ -22,9 +22,9 @@ from replica.client import Compare, KeyValue, Put, Range
 from replica.client.errors import Conflict, PermissionDenied, Unauthenticated
 from replica.kv.operations import Transacted, Transaction, prefix_end
 from replica.system.platforms import now
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.metrics import merger
 from synod.metadata.model import now_ms
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.holds import ScopedLease
 

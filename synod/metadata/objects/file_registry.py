@@ -20,8 +20,8 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.client.errors import NotCommitted, Overloaded
-from synod.metadata.errors import WrongState
 from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
+from synod.metadata.model.errors import WrongState
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference

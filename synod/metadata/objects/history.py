@@ -10,13 +10,13 @@ from typing import Final
 from replica.client import AsyncWatch, KeyValue
 from replica.client.errors import Compacted
 from replica.kv.operations import prefix_end
-from synod.metadata.arguments import as_int, id_of
-from synod.metadata.errors import InvalidValue, NotFound, StaleRevision
 from synod.metadata.model import Change, Kind, Ref
+from synod.metadata.model.arguments import as_int, id_of
+from synod.metadata.model.errors import InvalidValue, NotFound, StaleRevision
+from synod.metadata.model.results import History
 from synod.metadata.objects.past_reader import earlier_states, state_at
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.types import TypeCatalog
-from synod.metadata.results import History
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import LAYOUT_3

@@ -19,9 +19,9 @@ import msgspec
 
 from replica.client import Range
 from replica.kv.operations import prefix_end
-from synod.metadata.arguments import storable_text, to_builtin, to_json_value
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import NAME_BYTES_MAX
+from synod.metadata.model.arguments import storable_text, to_builtin, to_json_value
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.transaction import TransactionBuilder

@@ -10,7 +10,7 @@ from typing import Final
 from replica.client import Compare, KeyValue, Put, Range
 from replica.client.ranges import successor
 from replica.kv.operations import Transaction, prefix_end
-from synod.metadata.errors import StaleRevision
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.past_states import as_past_item

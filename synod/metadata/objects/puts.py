@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeVar
 
-from synod.metadata.arguments import as_tuple, id_of, one_of
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, Artifact, Context, EdgeKind, Execution, Kind, Ref
+from synod.metadata.model.arguments import as_tuple, id_of, one_of
 
 ArtifactOrId = TypeVar("ArtifactOrId")
 ExecutionOrId = TypeVar("ExecutionOrId")

@@ -8,8 +8,6 @@ from typing import TypeVar
 
 import msgspec
 
-from synod.metadata.arguments import id_of
-from synod.metadata.errors import NotFound
 from synod.metadata.model import (
     LEASE_ENDED,
     REPEATED_NAMES,
@@ -22,6 +20,8 @@ from synod.metadata.model import (
     Ref,
     TypeDef,
 )
+from synod.metadata.model.arguments import id_of
+from synod.metadata.model.errors import NotFound
 from synod.metadata.objects.staging import staged_ids
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.codec import decode_object

@@ -17,7 +17,7 @@ import msgspec
 
 from replica.client import Put
 from replica.client.errors import Conflict, NotCommitted
-from synod.metadata.errors import AlreadyExists, WrongState
+from synod.metadata.model.errors import AlreadyExists, WrongState
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import plain_name, trailing_id

@@ -13,9 +13,9 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.arguments import as_dict, as_text, id_of
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
+from synod.metadata.model.arguments import as_dict, as_text, id_of
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.params import to_text
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database

@@ -9,8 +9,6 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.arguments import as_dict, as_text, as_tuple, one_of
-from synod.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
 from synod.metadata.model import (
     ASSET_KINDS,
     BESTS,
@@ -28,7 +26,9 @@ from synod.metadata.model import (
     Kind,
     TypeDef,
 )
-from synod.metadata.properties import validate_declarations, validate_index, validate_name
+from synod.metadata.model.arguments import as_dict, as_text, as_tuple, one_of
+from synod.metadata.model.errors import InvalidValue, TypeConflict, UnknownType, missing_object
+from synod.metadata.objects.properties import validate_declarations, validate_index, validate_name
 from synod.metadata.storage.codec import decode_object, decode_type, encode, index_entries
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import type_number, validate_text

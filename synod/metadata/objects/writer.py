@@ -13,8 +13,6 @@ import msgspec
 
 from replica.client import ConditionFailed, KeyValue
 from replica.client.errors import NotCommitted
-from synod.metadata.arguments import as_dict, as_int, as_text, id_of, path_to_text
-from synod.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
 from synod.metadata.model import (
     DRAFT,
     LIVE,
@@ -31,9 +29,11 @@ from synod.metadata.model import (
     TypeDef,
     now_ms,
 )
+from synod.metadata.model.arguments import as_dict, as_int, as_text, id_of, path_to_text
+from synod.metadata.model.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
 from synod.metadata.objects.file_registry import FileRegistry
+from synod.metadata.objects.properties import merge_properties, validate_custom, validate_name, validate_properties
 from synod.metadata.objects.types import TypeCatalog
-from synod.metadata.properties import merge_properties, validate_custom, validate_name, validate_properties
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
 from synod.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from synod.metadata.storage.database import Database

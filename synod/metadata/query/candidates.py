@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.model import SERIAL_BITS, AnyObject, Context
 from synod.metadata.objects.params import read_params
 from synod.metadata.query.evaluator import compile_filter
 from synod.metadata.query.indexes import IndexSelector
 from synod.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
 from synod.metadata.query.syntax import Condition
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.index_keys import Index
 from synod.metadata.storage.keys import EdgeCode, id_range, type_number

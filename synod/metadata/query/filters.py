@@ -16,8 +16,8 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from synod.metadata.errors import FilterError
 from synod.metadata.model import Scalar
+from synod.metadata.model.errors import FilterError
 from synod.metadata.query.syntax import Condition, Field, Junction, Node, Not, conditions_in, join
 
 LENGTH_MAX: Final = 10_000

@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
-from synod.metadata.arguments import as_int, as_text, as_tuple, one_of
 from synod.metadata.backend import Backend
-from synod.metadata.errors import StaleRevision, UnknownProperty
 from synod.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
+from synod.metadata.model.arguments import as_int, as_text, as_tuple, one_of
+from synod.metadata.model.errors import StaleRevision, UnknownProperty
+from synod.metadata.model.results import Page
 from synod.metadata.objects.params import preview_params
 from synod.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from synod.metadata.query.filters import ATTRIBUTES, check_types, parse
@@ -37,7 +38,6 @@ from synod.metadata.query.suggestions import (
     warn_of_version_metrics,
 )
 from synod.metadata.query.syntax import Field
-from synod.metadata.results import Page
 
 LIMIT: Final = 100
 """The default page size."""

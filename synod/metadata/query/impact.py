@@ -14,8 +14,6 @@ import msgspec
 from synod.datasets.interfaces import ANNOTATION, SPLIT
 from synod.metadata.assets.stages import ACTIVE_STAGES, stage_of
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DETAILS_PROPERTY,
@@ -31,6 +29,8 @@ from synod.metadata.model import (
     Ref,
     TypeDef,
 )
+from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.model.results import Lineage
 from synod.metadata.objects.input_records import (
     OF_CHILD,
     PUBLISHED_IN_TAG,
@@ -45,7 +45,7 @@ from synod.metadata.query.copies import is_copy_of, read_same_files
 from synod.metadata.query.impact_paths import DELETED_RUN, TO_CHILD, TO_PARENT, GraphFacts, Paths, find_uses, name_of
 from synod.metadata.query.lineage import NODES_MAX, LineageWalker
 from synod.metadata.query.untraced import describe_orphans, describe_unversioned_uses
-from synod.metadata.results import Lineage
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.index_keys import entry_owner
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from synod.datasets.interfaces import REPAIR
 from synod.metadata.model import DATASET_REFERENCE_TYPE, AnyObject, Artifact
-from synod.metadata.results import Lineage
+from synod.metadata.model.results import Lineage
 
 VIA_MAX: Final = 8
 """Of a longer path, only the end is named."""

@@ -17,7 +17,6 @@ from typing import Any, Final, cast
 import msgspec
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import batched
 from synod.metadata.index.definitions import Aspect, Cell, Entry, Projection
 from synod.metadata.index.view import View
 from synod.metadata.model import SPELLING_TAG_PREFIX, AnyObject
@@ -30,6 +29,7 @@ from synod.metadata.query.indexed_runs import RunPartitions, rank_ranges
 from synod.metadata.query.pages import Cursor
 from synod.metadata.query.plan import NO_RELATED_DATA, NULL_RANK, QueryPlan, RelatedData, field_getter
 from synod.metadata.query.syntax import Condition, Field, Node, conditions_in, conjuncts, required_conditions
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.keys import type_number
 
 CHANGED_MAX: Final = 2000

@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any, Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.errors import StaleRevision
 from synod.metadata.index.definitions import Aspect, Entry, Projection
 from synod.metadata.index.view import View
 from synod.metadata.model import MetricSummary
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.objects.params import preview_params, read_params
 from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.plan import RelatedData

@@ -11,14 +11,14 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from replica.kv.operations import prefix_end
-from synod.metadata.arguments import as_int, as_text, id_of, one_of
-from synod.metadata.attempts.forks import read_forks, read_sources
 from synod.metadata.backend import Backend
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.model import AnyObject, Edge, Execution, Ref
+from synod.metadata.model.arguments import as_int, as_text, id_of, one_of
+from synod.metadata.model.results import Lineage
 from synod.metadata.query.candidates import EDGE_BATCH, CandidateScanner
 from synod.metadata.query.finder import Finder
-from synod.metadata.results import Lineage
+from synod.metadata.runs.attempts.forks import read_forks, read_sources
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.id_scan import has_keys
 from synod.metadata.storage.keys import EdgeCode
 

@@ -15,13 +15,13 @@ import msgspec
 
 from replica.client.ranges import PAGE_KEYS, PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
-from synod.metadata.batching import batched
 from synod.metadata.model import AnyObject
 from synod.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
 from synod.metadata.query.creation_order import CreationOrder
 from synod.metadata.query.indexes import IndexSelector
 from synod.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData
 from synod.metadata.query.range_cache import Pairs
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.id_scan import has_keys
 from synod.metadata.storage.index_keys import Index, has_ambiguous_order

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.arguments import as_text, as_tuple
-from synod.metadata.errors import FilterError, InvalidValue
 from synod.metadata.model import RESERVED, RUN_TYPE, AnyObject, Context, MetricSummary, TypeDef
+from synod.metadata.model.arguments import as_text, as_tuple
+from synod.metadata.model.errors import FilterError, InvalidValue
+from synod.metadata.objects.properties import INDEXABLE_ATTRIBUTES, is_nan
 from synod.metadata.objects.spellings import literals_of, logged_text, may_be_literal
-from synod.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
 from synod.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
 from synod.metadata.query.like import literal_prefix
 from synod.metadata.query.syntax import (

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise
 from typing import Final, Protocol, TypeAlias
 
-from synod.metadata.errors import StaleRevision
+from synod.metadata.model.errors import StaleRevision
 
 REVISIONS_MAX: Final = 256
 """Complete revisions that are remembered, for queries that continue from a page token."""

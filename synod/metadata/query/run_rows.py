@@ -17,7 +17,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.metrics.summaries import combine_writers
 from synod.metadata.objects.params import decode_param, read_params
 from synod.metadata.objects.tags import decode_tags
-from synod.metadata.rendering.run_frame import RunRow
+from synod.metadata.query.rendering.run_frame import RunRow
 from synod.metadata.storage.id_scan import fetch_ids, scan_ids
 from synod.metadata.storage.keys import id_range, leading_id
 

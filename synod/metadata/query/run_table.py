@@ -13,12 +13,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from replica.client.ranges import PAGE_KEYS_MAX
-from synod.metadata.arguments import as_int, as_text, as_tuple
 from synod.metadata.backend import Backend
-from synod.metadata.batching import batched, map_concurrently
-from synod.metadata.errors import FilterError, NotFound, logger
-from synod.metadata.homes import rank_homes
 from synod.metadata.model import DELETED_PROPERTY, EXPERIMENT, Execution, TypeDef, is_deleted
+from synod.metadata.model.arguments import as_int, as_text, as_tuple
+from synod.metadata.model.errors import FilterError, NotFound, logger
+from synod.metadata.model.homes import rank_homes
 from synod.metadata.objects.spellings import TextColumns
 from synod.metadata.query.candidates import CandidateScanner
 from synod.metadata.query.evaluator import compile_filter
@@ -26,10 +25,11 @@ from synod.metadata.query.finder import Finder
 from synod.metadata.query.indexes import IndexSelector
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.plan import QueryPlan, RelatedData, field_getter, parse_order, plan_query, resolve_best
+from synod.metadata.query.rendering.run_frame import RunRow, require_pandas, to_run_frame
 from synod.metadata.query.run_rows import RowBatch
 from synod.metadata.query.suggestions import check_field, check_order, warn_of_unknown_names
 from synod.metadata.query.syntax import Condition, Field, conjuncts, join
-from synod.metadata.rendering.run_frame import RunRow, require_pandas, to_run_frame
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.id_scan import list_ids, scan_ids
 from synod.metadata.storage.keys import EdgeCode, type_range

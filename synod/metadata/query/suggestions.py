@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.errors import FilterError, logger
-from synod.metadata.identifiers import PARENT_TAG
 from synod.metadata.metrics.rows import TailReader
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, MODEL_TYPE, RUNNING, AnyObject
+from synod.metadata.model.errors import FilterError, logger
+from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.spellings import parse_param
 from synod.metadata.query.plan import QueryPlan
 from synod.metadata.query.syntax import Field, Node, conditions_in

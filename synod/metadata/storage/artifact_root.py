@@ -20,7 +20,7 @@ from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord, console_url_problem, has_roots, read_root, write_root
 from replica.client.errors import Unavailable
 from replica.system.platforms import native_path, now
-from synod.metadata.errors import InvalidValue, logger
+from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from synod.metadata.storage.file_paths import to_location
 

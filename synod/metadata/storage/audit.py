@@ -11,8 +11,8 @@ from operator import attrgetter
 
 import msgspec
 
-from synod.metadata.arguments import as_int, id_of
 from synod.metadata.model import AuditRecord, Ref
+from synod.metadata.model.arguments import as_int, id_of
 from synod.metadata.storage.database import Database
 
 _records = msgspec.msgpack.Decoder(AuditRecord)

@@ -8,7 +8,6 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.errors import UnitTooLarge
 from synod.metadata.model import (
     OBJECT_BYTES_MAX,
     PURGED,
@@ -19,6 +18,7 @@ from synod.metadata.model import (
     OutputPosition,
     TypeDef,
 )
+from synod.metadata.model.errors import UnitTooLarge
 from synod.metadata.storage.addresses import MARK, to_uri
 from synod.metadata.storage.keys import Keys, type_number
 

@@ -43,12 +43,12 @@ from replica.kv.operations import (
     WhoAmI,
     prefix_end,
 )
-from synod.metadata.arguments import as_int, as_text, storable_text
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue, NeedsTotalOrder, TeamRemoved, UnknownProperty, WrongLayout, logger
 from synod.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
+from synod.metadata.model.arguments import as_int, as_text, storable_text
+from synod.metadata.model.errors import InvalidValue, NeedsTotalOrder, TeamRemoved, UnknownProperty, WrongLayout, logger
 from synod.metadata.storage.artifact_root import RootLocator
 from synod.metadata.storage.audit_records import IMPORT_ACTION, IS_IMPORTING, StoredAuditRecord
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.caches import StoreCaches
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id

@@ -18,7 +18,7 @@ from replica.client import AsyncStore, Range
 from replica.client.errors import PermissionDenied, Unsupported
 from replica.client.ranges import PAGE_KEYS_MAX, successor
 from replica.kv.operations import Ranged, prefix_end
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.keys import PREFIX_BYTES_MAX, Keys
 from synod.metadata.storage.reads import read_keys
 

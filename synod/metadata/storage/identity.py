@@ -13,8 +13,8 @@ from replica.client import Compare, Get, Put
 from replica.client.port import scheme_of
 from replica.kv.operations import Got, Transacted, Transaction
 from replica.system.platforms import home
-from synod.metadata.identifiers import MODEL_PREFIX
 from synod.metadata.model import AnyObject
+from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import hash_path, prefix_tag
 

@@ -13,9 +13,9 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
-from synod.metadata.arguments import as_text, one_of
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
+from synod.metadata.model.arguments import as_text, one_of
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
 from synod.metadata.storage.index_keys import encode_value, rank_of
 

@@ -25,7 +25,6 @@ from replica.client import AsyncStore, KeyValue
 from replica.client.auth import LEVEL_5
 from replica.client.errors import Unsupported
 from replica.kv.operations import Identity, WhoAmI, prefix_end
-from synod.metadata.errors import NotFound, Protected, WrongLayout
 from synod.metadata.model import (
     ACTIVE_STAGES,
     DETAILS_PROPERTY,
@@ -36,6 +35,7 @@ from synod.metadata.model import (
     Asset,
     ProtectionRule,
 )
+from synod.metadata.model.errors import NotFound, Protected, WrongLayout
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.pin_records import (

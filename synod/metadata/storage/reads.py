@@ -11,7 +11,7 @@ from replica.client import AsyncStore, Compare, Get, KeyValue, Range, Unchanged
 from replica.client.errors import Compacted
 from replica.client.ranges import successor
 from replica.kv.operations import Condition, Got, Ranged
-from synod.metadata.errors import StaleRevision
+from synod.metadata.model.errors import StaleRevision
 
 FETCHES_MAX: Final = 256
 """Maximum number of concurrent reads of one query."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.keys import Keys, hexadecimal
 
 ID_BYTES_MAX: Final = 200

@@ -27,7 +27,7 @@ from replica.kv.operations import (
     Transaction,
     prefix_end,
 )
-from synod.metadata.errors import UnitTooLarge, missing_object
+from synod.metadata.model.errors import UnitTooLarge, missing_object
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.pin_records import RegistryChange
 from synod.metadata.storage.reads import ReadSet, read_keys, read_snapshot

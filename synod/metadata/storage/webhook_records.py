@@ -21,7 +21,7 @@ import msgspec
 
 from replica.access.teams import protected_keys
 from replica.client import KeyValue
-from synod.metadata.errors import WrongLayout
+from synod.metadata.model.errors import WrongLayout
 from synod.metadata.storage.keys import Keys, hexadecimal
 
 FORMAT: Final = 1

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from synod.filestore.errors import ContentError
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.traces.files import TraceFiles
 from synod.metadata.traces.model import SpanBatch

@@ -26,7 +26,7 @@ from synod.filestore.file_store import write_chunks
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.remote import write_bytes
 from synod.filestore.sources import Source
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.file_access import StoreAccess
 from synod.metadata.storage.file_paths import STORES, hash_path, to_location

@@ -13,8 +13,8 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import now_ms
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.trace_keys import TIME_MS_MAX, TraceKeys, pointer_to, position
 from synod.metadata.storage.transaction import TransactionBuilder

@@ -15,8 +15,8 @@ import msgspec
 from replica.client.errors import NotCommitted
 from synod.filestore.errors import ContentError, NoData
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS, TraceFiles, digest_of, merge_spans

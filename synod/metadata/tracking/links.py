@@ -12,7 +12,7 @@ from replica.access.teams import team_of_prefix
 from replica.client.errors import SynodError
 from replica.text.output import html_text, printable
 from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.storage.artifact_root import CONSOLE_VARIABLE
 from synod.metadata.tracking.processes.uncaught import ipython_shell
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from synod.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import Begin
 from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import Artifact, Context, Execution, Ref
+from synod.metadata.model.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.params import put_params
+from synod.metadata.objects.properties import validate_custom, validate_name
 from synod.metadata.objects.tags import GivenTags, convert_tags
-from synod.metadata.properties import validate_custom, validate_name
+from synod.metadata.runs.lifecycle.records import Begin
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.recorder import validate_params
 from synod.metadata.tracking.run import Run, run_config

@@ -20,22 +20,22 @@ from replica.client import Options
 from replica.client.artifact_roots import is_cluster_url
 from replica.client.errors import Closed
 from synod.datasets.interfaces import OpenedVersion
-from synod.metadata.arguments import as_dict, as_text, id_of
 from synod.metadata.assets.aliases import model_aliases
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
+from synod.metadata.maintenance.space.deleter import validate_keep_best, validate_retention
 from synod.metadata.metrics.names import flatten_metric
 from synod.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact, Best, Ref, now_ms
+from synod.metadata.model.arguments import as_dict, as_text, id_of
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.params import PARAMS_MAX, batches, flatten
+from synod.metadata.objects.properties import validate_custom
 from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
-from synod.metadata.properties import validate_custom
-from synod.metadata.scores.call_order import NO_CALL
-from synod.metadata.scores.origins import origins_of_copy
-from synod.metadata.scores.version_series import MODEL_METRICS_MAX
-from synod.metadata.space.deleter import validate_keep_best, validate_retention
+from synod.metadata.runs.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
+from synod.metadata.runs.scores.call_order import NO_CALL
+from synod.metadata.runs.scores.origins import origins_of_copy
+from synod.metadata.runs.scores.version_series import MODEL_METRICS_MAX
 from synod.metadata.storage.addresses import artifact_location
 from synod.metadata.storage.artifact_root import RootAccess, named_target
 from synod.metadata.tracking.artifacts.file_copies import FileCopies

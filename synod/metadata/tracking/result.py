@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from synod.metadata.arguments import as_dict, as_text, path_to_text
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
-from synod.metadata.lifecycle.records import Begin, End
 from synod.metadata.model import COMPLETE, Kind
-from synod.metadata.properties import (
+from synod.metadata.model.arguments import as_dict, as_text, path_to_text
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.properties import (
     PROPERTIES_MAX,
     validate_custom,
     validate_json,
     validate_name,
     validate_properties,
 )
+from synod.metadata.runs.lifecycle.outputs import Output, OutputList, check_unclaimed
+from synod.metadata.runs.lifecycle.records import Begin, End
 from synod.metadata.tracking.upload.flusher import Flusher
 
 

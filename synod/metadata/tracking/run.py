@@ -13,13 +13,13 @@ from typing import Any, Final, Self, overload
 
 from replica.client import AsyncStore, Options
 from replica.text.output import html_text, printable
-from synod.metadata.arguments import storable_text
 from synod.metadata.backend import Backend, BackendOwner
 from synod.metadata.delegation import delegate, facade
-from synod.metadata.errors import InvalidValue, WrongState
-from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, RUNNING, Artifact, Execution
+from synod.metadata.model.arguments import storable_text
+from synod.metadata.model.errors import InvalidValue, WrongState
 from synod.metadata.objects.input_records import enter_run, run_key
+from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from synod.metadata.tracking.artifacts.file_queue import FileQueue
 from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.links import find_console, html_link, run_url

@@ -11,13 +11,13 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from synod.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, may_count_batches
 from synod.metadata.model import KEEP_BEST_PROPERTY
-from synod.metadata.scores.call_order import CallOrder
-from synod.metadata.scores.intervals import INTERVALS_PROPERTY
-from synod.metadata.scores.keep_best_check import KeepBestCheck
-from synod.metadata.scores.later_values import LaterValues, note_next_step
-from synod.metadata.scores.version_series import STEPS_MAX, SavedVersion, VersionSeries
+from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, may_count_batches
+from synod.metadata.runs.scores.call_order import CallOrder
+from synod.metadata.runs.scores.intervals import INTERVALS_PROPERTY
+from synod.metadata.runs.scores.keep_best_check import KeepBestCheck
+from synod.metadata.runs.scores.later_values import LaterValues, note_next_step
+from synod.metadata.runs.scores.version_series import STEPS_MAX, SavedVersion, VersionSeries
 from synod.metadata.tracking.spooling.records import Checkpoint
 
 

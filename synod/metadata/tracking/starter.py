@@ -14,14 +14,14 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import LeaseUnknown, SynodError
-from synod.metadata.attempts.creation import create_run, prepare_run
-from synod.metadata.attempts.records import NO_FENCE
-from synod.metadata.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
-from synod.metadata.lifecycle.states import read_owned_run
 from synod.metadata.model import Execution, now_ms
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.runs.attempts.creation import create_run, prepare_run
+from synod.metadata.runs.attempts.records import NO_FENCE
+from synod.metadata.runs.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
+from synod.metadata.runs.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
+from synod.metadata.runs.lifecycle.states import read_owned_run
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.processes.heartbeat import Heartbeat

@@ -8,7 +8,7 @@ from pathlib import Path
 from replica.client.port import PortOptions, open_port, scheme_of
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock
 from replica.ownership.process import Liveness, ProcessRecord
-from synod.metadata.errors import InvalidValue, NotFound, WrongState
+from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.tracking.local import ADDRESS_FILE, LOCK_FILE
 
 

@@ -14,12 +14,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from synod.metadata.attempts.beginnings import read_beginning
-from synod.metadata.attempts.copy_merge import AttemptMerge
-from synod.metadata.attempts.history import RunHistory
-from synod.metadata.attempts.legacy import guess_exported_attempts
-from synod.metadata.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
-from synod.metadata.attempts.records import (
+from synod.metadata.backend import Backend
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.puts import ENDED
+from synod.metadata.runs.attempts.beginnings import read_beginning
+from synod.metadata.runs.attempts.copy_merge import AttemptMerge
+from synod.metadata.runs.attempts.history import RunHistory
+from synod.metadata.runs.attempts.legacy import guess_exported_attempts
+from synod.metadata.runs.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
+from synod.metadata.runs.attempts.records import (
     CREATOR,
     NO_FENCE,
     SUPERSEDED,
@@ -28,11 +31,8 @@ from synod.metadata.attempts.records import (
     in_order,
     with_creator,
 )
-from synod.metadata.backend import Backend
-from synod.metadata.batching import batched
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import Launch
-from synod.metadata.objects.puts import ENDED
+from synod.metadata.runs.lifecycle.records import Launch
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import encode
 from synod.metadata.transfer.provenance import UNKNOWN_STEP, Provenance, inherited
 from synod.metadata.transfer.records import (

@@ -9,13 +9,13 @@ from typing import Final
 
 from replica.client.errors import Compacted, Conflict
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.metrics import columns, envelopes
 from synod.metadata.metrics.archive import PointKey, point_key
 from synod.metadata.metrics.merger import MERGE_POINTS_MAX, OBJECTS_AT_ONCE
 from synod.metadata.metrics.rewrite import Rewrite
 from synod.metadata.metrics.summaries import add_points, decode_summary, replacement_writes
 from synod.metadata.model import Point
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.keys import MERGED
 
 BUFFERED_POINTS_MAX: Final = 250_000

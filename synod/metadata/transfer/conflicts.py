@@ -15,7 +15,6 @@ from contextlib import suppress
 
 import msgspec
 
-from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.model import (
     DELETED_PROPERTY,
     DRAFT,
@@ -27,8 +26,9 @@ from synod.metadata.model import (
     Version,
     is_deleted,
 )
+from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.objects.properties import validate_properties
 from synod.metadata.objects.tags import PROMPT_TAGS
-from synod.metadata.properties import validate_properties
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.matching import Types, differing, name_key

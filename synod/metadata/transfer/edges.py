@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from replica.client import KeyValue
-from synod.metadata.homes import IMPLICIT_ROLE
-from synod.metadata.lifecycle.belongings import classify_output, takes
-from synod.metadata.lifecycle.experiments import experiments_among
 from synod.metadata.model import Execution
+from synod.metadata.model.homes import IMPLICIT_ROLE
+from synod.metadata.runs.lifecycle.belongings import classify_output, takes
+from synod.metadata.runs.lifecycle.experiments import experiments_among
 from synod.metadata.storage.keys import EDGE_CODES
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.store import AsyncMetadata

@@ -12,15 +12,15 @@ import msgspec
 
 from synod.metadata.assets.aliases import decode_stamp
 from synod.metadata.assets.ordering import Stamp
-from synod.metadata.attempts.forks import SOURCE_TAG
-from synod.metadata.attempts.history import RunHistory
-from synod.metadata.batching import batched
-from synod.metadata.lifecycle.experiments import read_former_names
-from synod.metadata.lifecycle.trash import with_derived_causes
 from synod.metadata.metrics.bulk_reader import BulkPointReader
 from synod.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
 from synod.metadata.objects.params import read_params
-from synod.metadata.scores.version_metrics import VersionMetrics
+from synod.metadata.runs.attempts.forks import SOURCE_TAG
+from synod.metadata.runs.attempts.history import RunHistory
+from synod.metadata.runs.lifecycle.experiments import read_former_names
+from synod.metadata.runs.lifecycle.trash import with_derived_causes
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import stored_custom
 from synod.metadata.storage.holds import hold_revisions
 from synod.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id

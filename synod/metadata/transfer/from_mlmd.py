@@ -31,7 +31,7 @@ from synod.metadata.model import (
     Kind,
     ValueType,
 )
-from synod.metadata.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
+from synod.metadata.objects.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
 from synod.metadata.storage.codec import encode
 from synod.metadata.transfer.databases import (
     ColumnType,

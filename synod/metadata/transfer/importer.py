@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 
 from replica.client import Get, connect_async
 from replica.text.asset_names import split_name
-from synod.metadata.batching import batched
-from synod.metadata.errors import InvalidValue
 from synod.metadata.model import RESERVED, RUN_TYPE
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.storage.batching import batched
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.traces.store import TraceStore, open_traces
 from synod.metadata.transfer.attempts import parse_owner

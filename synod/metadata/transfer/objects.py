@@ -15,13 +15,6 @@ from msgspec.structs import replace
 
 from replica.client.errors import TooLarge
 from synod.metadata.assets.stages import ACTIVE_STAGES
-from synod.metadata.attempts.forks import SOURCE_TAG
-from synod.metadata.attempts.history import RunHistory
-from synod.metadata.attempts.records import CREATOR
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import AlreadyExists, InvalidValue
-from synod.metadata.identifiers import PARENT_TAG
-from synod.metadata.lifecycle.experiments import add_former_names
 from synod.metadata.model import (
     CANCELED,
     DETAILS_PROPERTY,
@@ -41,9 +34,16 @@ from synod.metadata.model import (
     Execution,
     Version,
 )
+from synod.metadata.model.errors import AlreadyExists, InvalidValue
+from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.params import put_params
 from synod.metadata.objects.tags import TAGS_MAX, split_tags
 from synod.metadata.objects.writer import new_object
+from synod.metadata.runs.attempts.forks import SOURCE_TAG
+from synod.metadata.runs.attempts.history import RunHistory
+from synod.metadata.runs.attempts.records import CREATOR
+from synod.metadata.runs.lifecycle.experiments import add_former_names
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from synod.metadata.store import AsyncMetadata

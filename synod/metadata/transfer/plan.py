@@ -7,8 +7,8 @@ from typing import Any, Literal
 import msgspec
 
 from replica.text.asset_names import split_name
-from synod.metadata.identifiers import is_external_run_id
 from synod.metadata.model import FILE_TYPE, AnyObject, Artifact, Execution, Version
+from synod.metadata.model.identifiers import is_external_run_id
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.transfer.provenance import Provenance, native_id
 from synod.metadata.transfer.records import ObjectRecord

@@ -11,9 +11,6 @@ import msgspec
 from synod.metadata.assets.media_names import step_of
 from synod.metadata.assets.models import is_prompt
 from synod.metadata.assets.renaming import RETIRED, restored_name
-from synod.metadata.attempts.history import RunHistory
-from synod.metadata.batching import batched
-from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging
 from synod.metadata.model import (
     DELETED_PROPERTY,
     FILE_TYPE,
@@ -26,6 +23,9 @@ from synod.metadata.model import (
     Execution,
     Version,
 )
+from synod.metadata.runs.attempts.history import RunHistory
+from synod.metadata.runs.lifecycle.belongings import TREATMENTS, Belonging
+from synod.metadata.storage.batching import batched
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.attempts import MediaFilter, is_resumed
 from synod.metadata.transfer.conflicts import ConflictResolver, suffix_of

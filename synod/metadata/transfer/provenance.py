@@ -14,10 +14,10 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.attempts.records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
 from synod.metadata.backend import Backend
-from synod.metadata.identifiers import MODEL_PREFIX
 from synod.metadata.model import AnyObject, Execution
+from synod.metadata.model.identifiers import MODEL_PREFIX
+from synod.metadata.runs.attempts.records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
 from synod.metadata.storage.file_paths import hash_path
 from synod.metadata.transfer.records import AttemptNote, ObjectRecord
 

@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from synod.metadata.attempts.records import Outcome
 from synod.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
+from synod.metadata.runs.attempts.records import Outcome
 
 FORMAT: Final = "synod-metadata"
 VERSION: Final = 3

@@ -11,8 +11,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.attempts.copy_merge import AttemptMerge, pair_entries
-from synod.metadata.attempts.history import (
+from synod.metadata.backend import Backend
+from synod.metadata.metrics.archive import Entry, EntryPool, PointArchive
+from synod.metadata.metrics.journal import missing_points
+from synod.metadata.metrics.names import is_system_metric
+from synod.metadata.model import REPEATED_NAMES, RUNNING, Point
+from synod.metadata.objects.params import BATCH_PARAMS, put_params, read_params
+from synod.metadata.runs.attempts.copy_merge import AttemptMerge, pair_entries
+from synod.metadata.runs.attempts.history import (
     HistoryEdit,
     RunHistory,
     attribute,
@@ -20,17 +26,11 @@ from synod.metadata.attempts.history import (
     encode_params,
     sort_entries,
 )
-from synod.metadata.attempts.legacy import guess_logged_ms
-from synod.metadata.attempts.media import attempt_of, hide_media, read_media
-from synod.metadata.attempts.records import Outcome, StepOwners, StoredAttempt
-from synod.metadata.backend import Backend
-from synod.metadata.batching import batched
-from synod.metadata.lifecycle.editing import rename_run
-from synod.metadata.metrics.archive import Entry, EntryPool, PointArchive
-from synod.metadata.metrics.journal import missing_points
-from synod.metadata.metrics.names import is_system_metric
-from synod.metadata.model import REPEATED_NAMES, RUNNING, Point
-from synod.metadata.objects.params import BATCH_PARAMS, put_params, read_params
+from synod.metadata.runs.attempts.legacy import guess_logged_ms
+from synod.metadata.runs.attempts.media import attempt_of, hide_media, read_media
+from synod.metadata.runs.attempts.records import Outcome, StepOwners, StoredAttempt
+from synod.metadata.runs.lifecycle.editing import rename_run
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.transfer.attempts import compare_attempts, source_attempts, to_stored
 from synod.metadata.transfer.plan import Decision

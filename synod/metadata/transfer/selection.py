@@ -16,10 +16,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from synod.metadata.arguments import as_tuple
-from synod.metadata.errors import InvalidValue, NotFound
-from synod.metadata.identifiers import EXPERIMENT_PREFIX
-from synod.metadata.lifecycle.belongings import logged_model_uris, run_of_logged_model, run_of_trace
 from synod.metadata.model import (
     DATASET_REFERENCE_TYPE,
     EXPERIMENT,
@@ -27,6 +23,10 @@ from synod.metadata.model import (
     REGISTERED_MODEL_TYPE,
     SERIAL_BITS,
 )
+from synod.metadata.model.arguments import as_tuple
+from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.model.identifiers import EXPERIMENT_PREFIX
+from synod.metadata.runs.lifecycle.belongings import logged_model_uris, run_of_logged_model, run_of_trace
 from synod.metadata.transfer.plan import mlflow_run_id
 from synod.metadata.transfer.records import ObjectRecord, TraceRecord
 from synod.metadata.transfer.staging import StagedRecords

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from typing import IO, Final, TypeVar
 
 from synod.metadata.assets.models import is_prompt
-from synod.metadata.attempts.forks import SOURCE_TAG
 from synod.metadata.model import EXPERIMENT, MODEL_TYPE, REGISTERED_MODEL_TYPE, AssetKind
+from synod.metadata.runs.attempts.forks import SOURCE_TAG
 from synod.metadata.transfer.attempts import validate_attempts
 from synod.metadata.transfer.records import (
     AliasRecord,

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from synod.filestore.errors import ContentError
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces import model
 from synod.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo

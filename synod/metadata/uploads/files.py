@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from replica.client import Compare, ConditionFailed, Delete
 from synod.metadata.backend import Backend, BackendOwner
-from synod.metadata.errors import WrongState
-from synod.metadata.identifiers import external_id_of, padded_native_id
 from synod.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
+from synod.metadata.model.errors import WrongState
+from synod.metadata.model.identifiers import external_id_of, padded_native_id
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.storage.file_paths import STORES, FilePath, enclosing_paths, hash_path, parse_path
 from synod.metadata.storage.keys import LAYOUT_3

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote, unquote_plus
 
 from synod.filestore.drivers import is_chained
 from synod.filestore.sources import absolute_uri, local_path
-from synod.metadata.identifiers import PROXY
+from synod.metadata.model.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
 """Locations that MLflow and fsspec spell alike."""

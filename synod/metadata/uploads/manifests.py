@@ -27,8 +27,8 @@ from synod.filestore.sources import Source
 from synod.metadata.assets.file_tree import is_within, overlap, relative_name
 from synod.metadata.assets.stored_files import stat
 from synod.metadata.backend import Backend
-from synod.metadata.errors import WrongState, pinned_version
 from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, Artifact, now_ms
+from synod.metadata.model.errors import WrongState, pinned_version
 from synod.metadata.objects.file_registry import Content, Registration, Release, path_of
 from synod.metadata.storage.codec import decode_object, decode_type, encode
 from synod.metadata.storage.file_access import require_inside

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from replica.client import KeyValue
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue, NotFound
 from synod.metadata.model import now_ms
+from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import reclaiming
 from synod.metadata.storage.transaction import TransactionBuilder

@@ -9,7 +9,7 @@ import pytest
 import synod
 from replica.client.errors import WrongCluster
 from replica.client.options import make_options
-from synod.metadata import fluent
+from synod.metadata.api import fluent
 from synod.metadata.tracking import connections
 from synod.metadata.tracking.connections import ConnectionCache
 from synod.metadata.tracking.processes.owner import ANSWER_TIMEOUT_S

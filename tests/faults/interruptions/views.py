@@ -24,7 +24,7 @@ from replica.node.startup import open_data
 from replica.storage.snapshots.backup import BackupReader
 from synod.cli import main
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.storage.discovery import find_prefixes
 from synod.metadata.storage.keys import Keys
 from synod.metadata.transfer import export

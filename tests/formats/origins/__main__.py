@@ -63,7 +63,7 @@ def write_archive(path, write_sample):
         tempfile.TemporaryDirectory() as scratch,
         contextlib.chdir(scratch),
         patch("socket.gethostname", lambda: "host"),
-        patch("synod.metadata.fluent.provenance", dict),
+        patch("synod.metadata.api.fluent.provenance", dict),
     ):
         write_sample()
         with tarfile.open(path, "w:xz") as archive:

@@ -16,7 +16,7 @@ from replica.access.teams import team_prefix
 from replica.client import connect
 from synod.cli import main
 from synod.metadata import Metadata
-from synod.metadata.run_names import find_files
+from synod.metadata.api.run_names import find_files
 from synod.metadata.storage.file_paths import pinned_directory
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.connections import CONNECTIONS

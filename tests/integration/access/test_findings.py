@@ -10,9 +10,9 @@ import pytest
 from synod.filestore.errors import WriteFailed
 from synod.filestore.remote import write_bytes
 from synod.filestore.sources import Source
-from synod.metadata.backup.repository import Repository
-from synod.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
 from synod.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.transfer.backup.repository import Repository
+from synod.metadata.transfer.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
 from tests.integration.access.protected_team import GOOD, protected_team, running_site
 from tests.support.trainings import wait_until
 
@@ -164,7 +164,7 @@ def test_a_damaged_copy_in_an_object_store_is_overwritten_without_a_deletion(tmp
     (tmp_path / "weights").write_bytes(WEIGHTS)
     repository = Repository(location)
     write_bytes(repository.blob(digest), bytes(len(WEIGHTS)))
-    monkeypatch.setattr("synod.metadata.backup.repository.remove_file", None)
+    monkeypatch.setattr("synod.metadata.transfer.backup.repository.remove_file", None)
     repository.save(Source(str(tmp_path / "weights")), len(WEIGHTS), digest, verify=True)
     assert b"".join(repository.blob(digest).stream()) == WEIGHTS
 

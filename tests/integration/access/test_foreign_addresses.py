@@ -13,8 +13,8 @@ from synod.cli.md import mlflow_export
 from synod.console.artifacts.root import ArtifactRoot
 from synod.datasets.content import ContentError
 from synod.metadata import Metadata
-from synod.metadata.errors import Protected
 from synod.metadata.mlflow.exporter.source import SourceStore
+from synod.metadata.model.errors import Protected
 from synod.metadata.objects.file_registry import Registration, Release
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.file_paths import confined_directory, parse_path, prefix_tag

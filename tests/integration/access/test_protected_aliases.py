@@ -12,7 +12,7 @@ from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Unsupported, connect
 from synod.metadata import Metadata, NotFound, PartlyProtected, Protected, WrongState
-from synod.metadata.run_names import find_files
+from synod.metadata.api.run_names import find_files
 from synod.metadata.storage.codec import encode_object
 from synod.metadata.storage.keys import Keys
 from synod.metadata.tracking.artifacts.files import fetch_files

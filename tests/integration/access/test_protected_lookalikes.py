@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.filestore.files import pack_blocks
 from synod.metadata import InvalidValue, WrongState
-from synod.metadata.run_names import find_files
+from synod.metadata.api.run_names import find_files
 from synod.metadata.storage.codec import encode_object
 from synod.metadata.storage.keys import Keys
 from synod.metadata.tracking.artifacts.files import fetch_files

@@ -11,12 +11,12 @@ from replica.client import AsyncStore, PermissionDenied, Unauthenticated, Unavai
 from replica.client.errors import Compacted
 from replica.kv.operations import DeleteRange
 from synod.metadata import Metadata, WrongLayout
+from synod.metadata.maintenance.teams import usage
 from synod.metadata.storage.file_paths import confined_directory, pinned_directory, prefix_tag
-from synod.metadata.teams import usage
 from tests.support.mlflow_routes import API, NATIVE
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.team_site import team_site
-from tests.unit.metadata.backup.support import files_in, train
+from tests.unit.metadata.transfer.backup.support import files_in, train
 
 VISION = team_prefix("vision")
 

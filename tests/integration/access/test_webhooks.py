@@ -6,9 +6,9 @@ import pytest
 
 from replica.client import PermissionDenied, connect_async
 from synod.metadata import AsyncMetadata
+from synod.metadata.maintenance.teams.usage import owned_prefixes
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.webhook_records import webhook_prefix
-from synod.metadata.teams.usage import owned_prefixes
 from tests.integration.access.support import authorization, console_client
 from tests.support.docs import shell_blocks
 from tests.support.mlflow_routes import API

@@ -21,22 +21,22 @@ from synod.complete_backup.locks import RepositoryLock
 from synod.complete_backup.pruning import prune
 from synod.complete_backup.snapshots import VERSION, CompleteBackups, CompleteSnapshot, StoreFiles
 from synod.metadata import Metadata
-from synod.metadata.backup import owners
-from synod.metadata.backup.repository import BackupError
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.artifact_root import RootLocator
 from synod.metadata.traces.model import Span, Trace, TraceInfo
 from synod.metadata.traces.store import open_traces
 from synod.metadata.tracking.artifacts import files
+from synod.metadata.transfer.backup import owners
+from synod.metadata.transfer.backup.repository import BackupError
 from tests.integration.deploy.restore_support import synod
 from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
 from tests.support.restores import restorable_store
 from tests.support.traces import read_traces
-from tests.unit.metadata.backup.backup_support import upload
-from tests.unit.metadata.backup.saved_views_support import save, views
-from tests.unit.metadata.backup.support import NOTES, content_of, files_in, train
+from tests.unit.metadata.transfer.backup.backup_support import upload
+from tests.unit.metadata.transfer.backup.saved_views_support import save, views
+from tests.unit.metadata.transfer.backup.support import NOTES, content_of, files_in, train
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.traces import TraceClient, span, trace_id
 from tests.support.trainings import PRELUDE, TIMEOUT_S, Training, wait_until
-from tests.unit.metadata.backup.support import content_of
+from tests.unit.metadata.transfer.backup.support import content_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -32,7 +32,7 @@ from synod.filestore import console_upload
 from synod.filestore.errors import AccessDenied
 from synod.filestore.http_connections import HttpConnections
 from synod.metadata import NotFound
-from synod.metadata.lifecycle.experiments import read_artifact_uri
+from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage import artifact_root
 from synod.metadata.tracking.connections import CONNECTIONS
 from tests.integration.console.support import served

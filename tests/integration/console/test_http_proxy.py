@@ -18,7 +18,7 @@ from synod.metadata.tracking.connections import CONNECTIONS
 from tests.support.mlflow import console_process
 from tests.support.proxies import forward_proxy
 from tests.support.team_site import team_site
-from tests.unit.metadata.backup.support import train
+from tests.unit.metadata.transfer.backup.support import train
 
 
 @pytest.fixture(autouse=True)

@@ -15,10 +15,10 @@ from synod.datasets.content.transfer import describe
 from synod.filestore.listing import list_files
 from synod.filestore.sources import Source
 from synod.metadata import AsyncMetadata
-from synod.metadata.backup import api as backups
 from synod.metadata.storage.file_paths import upload_directory
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.tracking.artifacts.files import fetch_files
+from synod.metadata.transfer.backup import api as backups
 from tests.integration.access.support import console_client
 from tests.support.file_names import contents, make
 from tests.support.object_stores import PAGE_ITEMS

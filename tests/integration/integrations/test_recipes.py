@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from tests.support.docs import DOCS
-from tests.unit.metadata.attempts.requeue_support import local_store  # noqa: F401 - a fixture
+from tests.unit.metadata.runs.attempts.requeue_support import local_store  # noqa: F401 - a fixture
 
 from .trainers_support import LAUNCHER, PYTHON, VARIABLES
 

@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from replica.node.startup import format_data_directory
-from synod.metadata.backup.repository import VERSION as BACKUP_VERSION
+from synod.metadata.transfer.backup.repository import VERSION as BACKUP_VERSION
 from tests.formats import releases
 from tests.formats.releases.__main__ import (
     ARTIFACTS,

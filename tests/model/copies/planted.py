@@ -1,6 +1,6 @@
 """Planted bugs in restore and import. The first is how release 0.4.0 matched objects."""
 
-from synod.metadata.attempts.copy_merge import AttemptMerge
+from synod.metadata.runs.attempts.copy_merge import AttemptMerge
 from synod.metadata.transfer.edges import EdgeLoader
 from synod.metadata.transfer.matching import Matcher
 from synod.metadata.transfer.planner import ImportPlanner

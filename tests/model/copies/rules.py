@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_replica
 from replica.node.embedded import embedded_config
-from synod.metadata.lifecycle import editing
 from synod.metadata.model import now_ms
+from synod.metadata.runs.lifecycle import editing
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
 from tests.model.copies.model import Run, Version, check_restore, select

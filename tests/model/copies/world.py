@@ -15,12 +15,12 @@ import synod
 from replica.client import Options, Store
 from replica.node.embedded import file_port
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.backup import repository, restoration
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import to_location
 from synod.metadata.storage.keys import ALIAS, EdgeCode, leading_id, trailing_id
+from synod.metadata.transfer.backup import repository, restoration
 from tests.model.copies.model import Run, State, Version
 from tests.model.world import TIMEOUT_S
 

@@ -5,8 +5,8 @@ from itertools import pairwise
 from pathlib import Path
 
 from replica.client.errors import NotCommitted
-from synod.metadata.check import check
-from synod.metadata.errors import RunLost, StaleRevision
+from synod.metadata.maintenance.check import check
+from synod.metadata.model.errors import RunLost, StaleRevision
 from synod.metadata.store import AsyncMetadata
 
 from .client import Workload

@@ -44,7 +44,7 @@ FEATURES = {
     "synod.datasets.content.data:Data": ("data", "datasets"),
     "synod.filestore.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
-    "synod.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
+    "synod.metadata.query.rendering.run_frame:to_run_frame": ("data", "tracking"),
     "synod.metadata.mlflow.exporter.job:": ("mlflow", "leave-for-mlflow"),
     "synod.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),
     "synod.metadata.tracking.artifacts.images:to_array": ("data", "media"),

@@ -11,8 +11,8 @@ import synod
 from deploy import Cluster
 from synod.cli import main
 from synod.cli.arguments import Duration
-from synod.metadata.lifecycle.trash import set_experiment_deleted
 from synod.metadata.model import SERIAL_BITS
+from synod.metadata.runs.lifecycle.trash import set_experiment_deleted
 
 TIME_NAME = re.compile(r"_m?s$|seconds|hours|days|timeout|ttl|expires|interval|delay")
 

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from synod.metadata import AsyncMetadata
-from synod.metadata.lifecycle.trash import cause_of
 from synod.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
+from synod.metadata.runs.lifecycle.trash import cause_of
 from synod.metadata.transfer import export, import_records
 from tests.support.space import train
 from tests.unit.console.editing.deletion_support import api, root  # noqa: F401 - a fixture

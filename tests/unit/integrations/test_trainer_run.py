@@ -17,7 +17,7 @@ from synod.metadata import RunLost, WrongState
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.processes import owner
 from synod.metadata.tracking.upload import flusher
-from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.heavy
 

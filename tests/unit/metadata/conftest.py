@@ -6,7 +6,7 @@ import pytest
 
 from replica.client import connect
 from synod.metadata import Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.shortcuts import shortcuts, use_uvloop_in_sync_clients
 
 __all__ = ["shortcuts"]

@@ -11,11 +11,11 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from synod.metadata.identifiers import PROXY
 from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.traces.assessments import derive_id
 from synod.metadata.mlflow.api.validation import require, validate_length
 from synod.metadata.model import now_ms
+from synod.metadata.model.identifiers import PROXY
 from synod.metadata.storage.trace_keys import TIME_MS_MAX
 from synod.metadata.traces.files import TraceFiles
 from synod.metadata.traces.model import (

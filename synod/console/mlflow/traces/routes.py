@@ -14,6 +14,8 @@ from synod.console.artifacts.root import ArtifactRoot, check_path
 from synod.console.mlflow.endpoint import Endpoint
 from synod.console.mlflow.traces import messages
 from synod.console.mlflow.traces.messages import format_assessment, format_info, format_info_v2, format_span
+from synod.metadata.maintenance.space.reports import Deletion
+from synod.metadata.maintenance.space.traces import TraceDeleter
 from synod.metadata.mlflow.api.entities import Pair
 from synod.metadata.mlflow.api.errors import invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
@@ -21,8 +23,6 @@ from synod.metadata.mlflow.api.traces import assessments
 from synod.metadata.mlflow.api.traces.conventions import expected_spans
 from synod.metadata.mlflow.api.traces.logger import missing_trace, storable_tags
 from synod.metadata.mlflow.api.traces.metrics import MetricQuery, correlate, query_metrics
-from synod.metadata.space.reports import Deletion
-from synod.metadata.space.traces import TraceDeleter
 from synod.metadata.storage.trace_keys import TIME_MS_MAX
 from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from synod.metadata.traces.model import Span, TraceInfo, TraceRecord

@@ -12,8 +12,8 @@ from synod.console.mlflow.webhooks.dispatcher import RESTORED, Dispatcher
 from synod.console.mlflow.webhooks.routes import may_manage
 from synod.console.rendering import render_page
 from synod.metadata import AsyncMetadata
-from synod.metadata.batching import map_concurrently
 from synod.metadata.mlflow.api.errors import MlflowError
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.webhook_records import Delivery, Webhook
 from synod.metadata.webhooks.definitions import WebhookStore
 from synod.metadata.webhooks.queue import QueueStatus, read_status

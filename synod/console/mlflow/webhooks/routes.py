@@ -15,11 +15,11 @@ from synod.console.auth.rights import request_rights
 from synod.console.mlflow.endpoint import Endpoint
 from synod.console.mlflow.webhooks.dispatcher import Dispatcher
 from synod.console.mlflow.webhooks.targets import UNKNOWN_KEY, Target, origin_of
-from synod.metadata.errors import Protected
 from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.models.events import EVENT_FIELDS, example_event
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
+from synod.metadata.model.errors import Protected
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.webhook_records import Webhook, webhook_prefix
 from synod.metadata.webhooks.definitions import WEBHOOKS_MAX, WebhookStore

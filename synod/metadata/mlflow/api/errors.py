@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.metadata.errors import MetadataError
+from synod.metadata.model.errors import MetadataError
 
 STATUSES: Final = {
     "BAD_REQUEST": 400,

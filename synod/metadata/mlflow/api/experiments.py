@@ -11,9 +11,6 @@ from urllib.parse import unquote, urlparse
 import msgspec
 
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AlreadyExists, NotFound
-from synod.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
-from synod.metadata.lifecycle.experiments import experiments_among, read_experiment, write_experiment
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from synod.metadata.mlflow.api.errors import MlflowError, already_exists, invalid, not_found
@@ -30,9 +27,12 @@ from synod.metadata.mlflow.api.validation import (
     validate_pairs,
 )
 from synod.metadata.model import EXPERIMENT, Context, is_deleted, now_ms
-from synod.metadata.properties import validate_name
+from synod.metadata.model.errors import AlreadyExists, NotFound
+from synod.metadata.model.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
+from synod.metadata.objects.properties import validate_name
 from synod.metadata.query.evaluator import select
 from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Field, Order
+from synod.metadata.runs.lifecycle.experiments import experiments_among, read_experiment, write_experiment
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.transaction import TransactionBuilder
 

@@ -10,7 +10,6 @@ from contextlib import aclosing
 from operator import itemgetter
 from typing import Any, Final
 
-from synod.metadata.batching import batched
 from synod.metadata.index.definitions import Entry, Projection
 from synod.metadata.index.scans import FEW_ENTRIES
 from synod.metadata.index.view import View
@@ -18,6 +17,7 @@ from synod.metadata.mlflow.api.paging import SortKey, decode_token, position_aft
 from synod.metadata.query.evaluator import compile_condition
 from synod.metadata.query.indexed_runs import rank_ranges
 from synod.metadata.query.syntax import Condition
+from synod.metadata.storage.batching import batched
 
 RESIDUAL_ENTRIES_MIN: Final = 100
 

@@ -27,14 +27,6 @@ from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.identifiers import (
-    EXPERIMENT_PREFIX,
-    PROXY,
-    artifact_uri_of,
-    default_artifact_uri,
-    mlflow_experiment_id,
-    mlflow_home_id,
-)
 from synod.metadata.mlflow.api.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from synod.metadata.model import (
     ARTIFACT_URI,
@@ -52,6 +44,14 @@ from synod.metadata.model import (
     Execution,
     end_time_of,
     is_deleted,
+)
+from synod.metadata.model.identifiers import (
+    EXPERIMENT_PREFIX,
+    PROXY,
+    artifact_uri_of,
+    default_artifact_uri,
+    mlflow_experiment_id,
+    mlflow_home_id,
 )
 
 DEFAULT_EXPERIMENT_NAME: Final = "Default"

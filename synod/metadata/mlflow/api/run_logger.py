@@ -16,8 +16,6 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from synod.metadata.backend import Backend
-from synod.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
-from synod.metadata.lifecycle.editing import ANCESTORS_MAX
 from synod.metadata.metrics.appender import Appender
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.mlflow.api import mapping
@@ -41,10 +39,12 @@ from synod.metadata.mlflow.api.validation import (
     validate_time,
 )
 from synod.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, Point
+from synod.metadata.model.identifiers import MODEL_PREFIX, PARENT_TAG
 from synod.metadata.objects.params import decode_param, write_params
 from synod.metadata.objects.spellings import format_param, parse_param, spelling_of
 from synod.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
-from synod.metadata.scores.version_metrics import output_role
+from synod.metadata.runs.lifecycle.editing import ANCESTORS_MAX
+from synod.metadata.runs.scores.version_metrics import output_role
 from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"

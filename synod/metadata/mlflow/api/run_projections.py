@@ -7,9 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.identifiers import PARENT_TAG
 from synod.metadata.index.definitions import Aspect, Cell, Projection
-from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.metrics.summaries import latest_points
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import Metric, Run
@@ -17,9 +15,11 @@ from synod.metadata.mlflow.api.filters import ATTRIBUTE
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING
 from synod.metadata.mlflow.api.run_reader import RunReader
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.params import decode_param
 from synod.metadata.objects.spellings import format_param
 from synod.metadata.query.syntax import Field
+from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 _ATTRIBUTE_ASPECTS: Final = {"status": (Aspect.LIVENESS,), "artifact_uri": (Aspect.EDGES,)}

@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from synod.metadata.backend import Backend
-from synod.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
 from synod.metadata.metrics.summaries import latest_points
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import (
@@ -26,10 +25,11 @@ from synod.metadata.mlflow.api.entities import (
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING
 from synod.metadata.mlflow.api.runs import RunStore, missing_run
 from synod.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
+from synod.metadata.model.identifiers import MODEL_PREFIX, PARENT_TAG
 from synod.metadata.objects.params import decode_param
 from synod.metadata.objects.spellings import format_param
 from synod.metadata.objects.tags import decode_tag_pair
-from synod.metadata.scores.version_metrics import output_step
+from synod.metadata.runs.scores.version_metrics import output_step
 from synod.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 READ_RUNS: Final = 256

@@ -9,8 +9,6 @@ from typing import Final
 import msgspec
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
-from synod.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
 from synod.metadata.index.definitions import Partition
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.view import View
@@ -24,8 +22,10 @@ from synod.metadata.mlflow.api.run_projections import RunProjections
 from synod.metadata.mlflow.api.run_reader import RunReader
 from synod.metadata.mlflow.api.validation import validate_count
 from synod.metadata.model import Context
+from synod.metadata.model.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
 from synod.metadata.query.indexed_runs import RunPartitions
 from synod.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
+from synod.metadata.storage.batching import map_concurrently
 
 _ATTRIBUTES: Final = {
     "run_id": TEXT | LISTS,

@@ -11,19 +11,7 @@ from typing import Final
 import msgspec
 from cachetools import LRUCache
 
-from synod.metadata.attempts.creation import write_reported_run
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AlreadyExists
-from synod.metadata.identifiers import (
-    PARENT_TAG,
-    is_external_run_id,
-    mlflow_experiment_id,
-    mlflow_home_id,
-    padded_native_id,
-)
-from synod.metadata.lifecycle import editing, trash
-from synod.metadata.lifecycle.experiments import experiments_of, read_experiments
-from synod.metadata.lifecycle.states import report_attributes, report_state
 from synod.metadata.metrics.appender import RelatedKeys
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
@@ -38,7 +26,19 @@ from synod.metadata.mlflow.api.validation import (
     validate_time,
 )
 from synod.metadata.model import END_TIME, RUN_TYPE, RUNNING, SCHEDULED, Context, Execution, is_deleted, now_ms
-from synod.metadata.properties import merge_properties, validate_name
+from synod.metadata.model.errors import AlreadyExists
+from synod.metadata.model.identifiers import (
+    PARENT_TAG,
+    is_external_run_id,
+    mlflow_experiment_id,
+    mlflow_home_id,
+    padded_native_id,
+)
+from synod.metadata.objects.properties import merge_properties, validate_name
+from synod.metadata.runs.attempts.creation import write_reported_run
+from synod.metadata.runs.lifecycle import editing, trash
+from synod.metadata.runs.lifecycle.experiments import experiments_of, read_experiments
+from synod.metadata.runs.lifecycle.states import report_attributes, report_state
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import reclaiming
 from synod.metadata.storage.transaction import TransactionBuilder

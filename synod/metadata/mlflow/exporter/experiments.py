@@ -6,7 +6,6 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from synod.metadata.homes import choose_home
 from synod.metadata.mlflow.api.entities import ACTIVE, to_pairs
 from synod.metadata.mlflow.api.validation import EXPERIMENT_TAG_CHARACTERS_MAX
 from synod.metadata.mlflow.exporter.imports import ImportReader
@@ -15,6 +14,7 @@ from synod.metadata.mlflow.exporter.target import TargetServer, to_dict
 from synod.metadata.mlflow.importer.copies.limits import property_tags, with_hash
 from synod.metadata.mlflow.importer.copies.marks import UID_TAG
 from synod.metadata.model import DEFAULT_EXPERIMENT, AnyObject, Context, is_deleted
+from synod.metadata.model.homes import choose_home
 
 FALLBACK_NAME: Final = "Default"
 

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from mlflow.exceptions import MlflowException
 
 from replica.client import SynodError
+from synod.metadata.maintenance.space.reports import Progress
 from synod.metadata.mlflow.api.models.entities import RegisteredModel
 from synod.metadata.mlflow.exporter.experiments import ExperimentCopier
 from synod.metadata.mlflow.exporter.logged_models import LoggedModelCopier
@@ -21,7 +22,6 @@ from synod.metadata.mlflow.exporter.selection import Selection, select
 from synod.metadata.mlflow.exporter.source import Inventory, SourceStore
 from synod.metadata.mlflow.exporter.target import TargetServer
 from synod.metadata.model import Object
-from synod.metadata.space.reports import Progress
 from synod.metadata.storage.holds import HOLD_TTL_S, new_hold_id
 from synod.metadata.sync import Metadata
 

@@ -10,7 +10,6 @@ from typing import Any, Final
 from mlflow import entities
 
 from synod.datasets.content import NoData
-from synod.metadata.batching import batched
 from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.mlflow.api.models.mapping import VERSIONS_TAG, to_logged_info
 from synod.metadata.mlflow.exporter.experiments import ExperimentCopier
@@ -33,6 +32,7 @@ from synod.metadata.mlflow.importer.copies.marks import STORE_TAG, UID_TAG
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, asset_name_of
 from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.objects.tags import TAG_BYTES_MAX
+from synod.metadata.storage.batching import batched
 
 _FINAL_STATUSES: Final = {"LOGGED_MODEL_READY": "READY", "LOGGED_MODEL_UPLOAD_FAILED": "FAILED"}
 _STATUSES: Final = {"PENDING": "LOGGED_MODEL_PENDING"} | {short: full for full, short in _FINAL_STATUSES.items()}

@@ -11,9 +11,6 @@ import msgspec
 from mlflow import entities
 from mlflow.exceptions import MlflowException
 
-from synod.metadata.batching import batched
-from synod.metadata.identifiers import PARENT_TAG
-from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging
 from synod.metadata.mlflow.api.entities import ACTIVE, Run
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG
 from synod.metadata.mlflow.api.validation import TAG_CHARACTERS_MAX
@@ -51,6 +48,9 @@ from synod.metadata.mlflow.importer.copies.marks import (
     link_field,
 )
 from synod.metadata.model import RESERVED, Execution, Point
+from synod.metadata.model.identifiers import PARENT_TAG
+from synod.metadata.runs.lifecycle.belongings import TREATMENTS, Belonging
+from synod.metadata.storage.batching import batched
 
 DIGEST_TAG: Final = RESERVED + "digest"
 """On an input: its digest, if that is longer than MLflow allows."""

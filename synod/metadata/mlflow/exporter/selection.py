@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from synod.metadata.errors import NotFound
-from synod.metadata.homes import choose_home, is_default
-from synod.metadata.identifiers import mlflow_experiment_id
-from synod.metadata.lifecycle.belongings import run_of_logged_model
 from synod.metadata.mlflow.api.models.entities import RegisteredModel
 from synod.metadata.mlflow.exporter.source import Inventory, SourceStore
 from synod.metadata.model import AnyObject, Artifact, Context, Execution
+from synod.metadata.model.errors import NotFound
+from synod.metadata.model.homes import choose_home, is_default
+from synod.metadata.model.identifiers import mlflow_experiment_id
+from synod.metadata.runs.lifecycle.belongings import run_of_logged_model
 
 
 class Selection(NamedTuple):

@@ -12,11 +12,6 @@ from replica.files.scratch_files import scratch_directory
 from synod.filestore.sources import Source
 from synod.metadata.assets.models import is_registered
 from synod.metadata.assets.stored_files import list_stored_files
-from synod.metadata.attempts.records import read_attempts
-from synod.metadata.attempts.selections import read_shared
-from synod.metadata.errors import NotFound
-from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging, BelongingsReader, logged_model_uris
-from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Run
 from synod.metadata.mlflow.api.models.entities import LoggedModel, ModelVersion, RegisteredModel
@@ -39,6 +34,11 @@ from synod.metadata.model import (
     Point,
     is_deleted,
 )
+from synod.metadata.model.errors import NotFound
+from synod.metadata.runs.attempts.records import read_attempts
+from synod.metadata.runs.attempts.selections import read_shared
+from synod.metadata.runs.lifecycle.belongings import TREATMENTS, Belonging, BelongingsReader, logged_model_uris
+from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.storage.codec import decode_object

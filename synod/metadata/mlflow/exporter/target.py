@@ -14,7 +14,6 @@ from mlflow.exceptions import MlflowException
 from requests import HTTPError
 
 from synod.datasets.content import ContentError
-from synod.metadata.batching import batched
 from synod.metadata.mlflow.api.entities import Pair
 from synod.metadata.mlflow.exporter import retries
 from synod.metadata.mlflow.exporter.imports import ImportedFields
@@ -23,6 +22,7 @@ from synod.metadata.mlflow.exporter.report import ExportReport
 from synod.metadata.mlflow.importer.baselines import hash_experiment
 from synod.metadata.mlflow.importer.copies.limits import Collation, Note, fit_pairs, fold
 from synod.metadata.mlflow.importer.copies.marks import OWN_TAGS, STORE_TAG, UID_TAG
+from synod.metadata.storage.batching import batched
 
 DATA_TAG: Final = OWN_TAGS + "data"
 FILES_TAG: Final = OWN_TAGS + "files"

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 from synod.filestore.errors import ContentError, NoData, UnsafeName
 from synod.filestore.listing import list_files
 from synod.filestore.sources import Source, absolute_uri
-from synod.metadata.identifiers import PROXY
 from synod.metadata.mlflow.importer.job import ImportJob, is_name
 from synod.metadata.mlflow.importer.moves import MovedFiles
 from synod.metadata.model import Artifact
+from synod.metadata.model.identifiers import PROXY
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.database import PREFIX
 from synod.metadata.storage.file_paths import confined_directory

@@ -10,8 +10,6 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from synod.metadata.errors import NotFound, UnitTooLarge, UnknownType
-from synod.metadata.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import ACTIVE, DELETED, Dataset, Experiment
 from synod.metadata.mlflow.api.validation import EXPERIMENT_TAG_CHARACTERS_MAX
@@ -35,7 +33,9 @@ from synod.metadata.model import (
     is_deleted,
     now_ms,
 )
-from synod.metadata.properties import merge_properties
+from synod.metadata.model.errors import NotFound, UnitTooLarge, UnknownType
+from synod.metadata.model.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
+from synod.metadata.objects.properties import merge_properties
 from synod.metadata.uploads.locations import proxied_path
 
 

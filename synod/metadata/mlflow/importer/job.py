@@ -12,8 +12,6 @@ import msgspec
 from replica.client import Delete, Put
 from replica.client.errors import Conflict
 from replica.kv.operations import Transaction
-from synod.metadata.batching import batched
-from synod.metadata.errors import Referenced
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.metrics.summaries import point_order
 from synod.metadata.mlflow.api import MlflowStore
@@ -21,7 +19,9 @@ from synod.metadata.mlflow.api.models.mapping import is_reserved_tag
 from synod.metadata.mlflow.importer.schema import DERIVED_TABLES
 from synod.metadata.mlflow.importer.source import Row, SourceDatabase
 from synod.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
+from synod.metadata.model.errors import Referenced
 from synod.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.keys import Keys
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder

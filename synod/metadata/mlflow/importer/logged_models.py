@@ -6,7 +6,6 @@ from typing import Any, Final, get_args
 
 from msgspec.structs import replace
 
-from synod.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from synod.metadata.mlflow.api.entities import ACTIVE, DELETED, Metric
 from synod.metadata.mlflow.api.models import mapping
 from synod.metadata.mlflow.api.models.entities import ModelStatus
@@ -19,7 +18,8 @@ from synod.metadata.mlflow.importer.moves import has_moved
 from synod.metadata.mlflow.importer.registry import RegistryImporter
 from synod.metadata.mlflow.importer.source import Row, metric_value
 from synod.metadata.model import DELETED_PROPERTY, LOGGED_MODEL_TYPE, Artifact, Point, is_deleted, now_ms
-from synod.metadata.properties import merge_properties
+from synod.metadata.model.identifiers import MODEL_PREFIX, mlflow_experiment_id
+from synod.metadata.objects.properties import merge_properties
 
 POINTS_TABLE: Final = "logged_model_metrics"
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 from synod.metadata.assets.renaming import RETIRED
 from synod.metadata.assets.stages import stage_of
 from synod.metadata.assets.versions import ASSET_NAME_BYTES_MAX
-from synod.metadata.errors import Referenced
 from synod.metadata.mlflow.api import MlflowError
 from synod.metadata.mlflow.importer.baselines import Baselines, Merge, prefixed
 from synod.metadata.mlflow.importer.copies.models import ModelCopyImporter
@@ -31,6 +30,7 @@ from synod.metadata.model import (
     Asset,
     Context,
 )
+from synod.metadata.model.errors import Referenced
 from synod.metadata.objects.tags import TAG_BYTES_MAX
 from synod.metadata.storage.transaction import TransactionBuilder
 

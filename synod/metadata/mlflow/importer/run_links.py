@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from synod.metadata.identifiers import MODEL_PREFIX
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import to_pairs
 from synod.metadata.mlflow.importer.copies.marks import link_field
@@ -13,7 +12,8 @@ from synod.metadata.mlflow.importer.copies.recognition import OwnCopies
 from synod.metadata.mlflow.importer.experiments import ExperimentImporter
 from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import LOGGED_MODEL_TYPE, EdgeKind
-from synod.metadata.scores.version_metrics import output_role
+from synod.metadata.model.identifiers import MODEL_PREFIX
+from synod.metadata.runs.scores.version_metrics import output_role
 
 
 class _Link(NamedTuple):  # its ``repr`` is part of the stored fingerprints of runs

@@ -11,10 +11,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from replica.text.plurals import counted
-from synod.metadata.errors import AlreadyExists
-from synod.metadata.identifiers import EXPERIMENT_PREFIX, PARENT_TAG, mlflow_experiment_id
-from synod.metadata.lifecycle.experiments import experiments_of, write_membership
-from synod.metadata.lifecycle.states import report_state
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import ACTIVE, DELETED, RunInfo
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING
@@ -41,11 +37,15 @@ from synod.metadata.model import (
     Point,
     is_deleted,
 )
+from synod.metadata.model.errors import AlreadyExists
+from synod.metadata.model.identifiers import EXPERIMENT_PREFIX, PARENT_TAG, mlflow_experiment_id
 from synod.metadata.objects.params import put_params
+from synod.metadata.objects.properties import merge_properties
 from synod.metadata.objects.spellings import parse_param, spelling_of
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.objects.types import RUN_PROPERTIES
-from synod.metadata.properties import merge_properties
+from synod.metadata.runs.lifecycle.experiments import experiments_of, write_membership
+from synod.metadata.runs.lifecycle.states import report_state
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 

@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, Final, Protocol, TypeAlias
 
-from synod.metadata.identifiers import is_external_run_id
 from synod.metadata.mlflow.importer.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
+from synod.metadata.model.identifiers import is_external_run_id
 from synod.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
 
 Row: TypeAlias = dict[str, Any]

@@ -10,7 +10,7 @@ import msgspec
 
 from replica.client.errors import TooLarge
 from synod.filestore.errors import ContentError
-from synod.metadata.errors import InvalidValue
+from synod.metadata.maintenance.space.traces import delete_traces
 from synod.metadata.mlflow.importer.artifacts import ArtifactCopier
 from synod.metadata.mlflow.importer.baselines import Baselines, Fields, Merge, prefixed, select
 from synod.metadata.mlflow.importer.experiments import ExperimentImporter
@@ -18,7 +18,7 @@ from synod.metadata.mlflow.importer.job import ImportJob, fingerprint
 from synod.metadata.mlflow.importer.registry import RegistryImporter
 from synod.metadata.mlflow.importer.source import Row
 from synod.metadata.mlflow.importer.trace_rows import to_assessment, to_trace_info
-from synod.metadata.space.traces import delete_traces
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from synod.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
 from synod.metadata.traces.store import TraceStore

@@ -8,8 +8,6 @@ from typing import Any, Final
 from replica.text.asset_names import split_name
 from synod.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
 from synod.metadata.assets.versions import next_version
-from synod.metadata.errors import AlreadyExists
-from synod.metadata.identifiers import MODEL_PREFIX, PROXY
 from synod.metadata.mlflow.api import MlflowError
 from synod.metadata.mlflow.api.models import mapping
 from synod.metadata.mlflow.importer.artifacts import ArtifactCopier
@@ -34,6 +32,8 @@ from synod.metadata.model import (
     Version,
     asset_name_of,
 )
+from synod.metadata.model.errors import AlreadyExists
+from synod.metadata.model.identifiers import MODEL_PREFIX, PROXY
 from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder

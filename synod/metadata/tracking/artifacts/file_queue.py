@@ -15,10 +15,10 @@ from weakref import WeakSet
 
 from replica.client.errors import Unavailable
 from replica.system.platforms import now
-from synod.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
-from synod.metadata.scores.origins import best_measured
-from synod.metadata.scores.stray_values import is_borrowed
-from synod.metadata.space.checkpoints import best_candidates, checkpoint_directory
+from synod.metadata.maintenance.space.checkpoints import best_candidates, checkpoint_directory
+from synod.metadata.runs.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
+from synod.metadata.runs.scores.origins import best_measured
+from synod.metadata.runs.scores.stray_values import is_borrowed
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
 from synod.metadata.tracking.artifacts.file_uploader import (
     FileRegistrar,

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from synod.metadata.space.checkpoints import checkpoint_directory
+from synod.metadata.maintenance.space.checkpoints import checkpoint_directory
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
 from synod.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
 from synod.metadata.tracking.settings import logger

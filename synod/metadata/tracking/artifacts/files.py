@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import Header
 from synod.metadata.model import PURGED, Artifact
-from synod.metadata.properties import validate_name
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.properties import validate_name
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
 from synod.metadata.tracking.artifacts.images import encode_png, is_array

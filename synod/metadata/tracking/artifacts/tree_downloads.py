@@ -23,10 +23,7 @@ from synod.metadata.assets.file_tree import (
 )
 from synod.metadata.assets.mounted_versions import find_mounting_run
 from synod.metadata.backend import BackendOwner
-from synod.metadata.errors import NotFound, logger
-from synod.metadata.identifiers import PROXY
-from synod.metadata.lifecycle.run_directories import read_run_directory
-from synod.metadata.lifecycle.stored_runs import StoredRuns
+from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.model import (
     DETAILS_PROPERTY,
     FILE_TYPE,
@@ -37,8 +34,11 @@ from synod.metadata.model import (
     Artifact,
     Execution,
 )
+from synod.metadata.model.errors import NotFound, logger
+from synod.metadata.model.identifiers import PROXY
 from synod.metadata.objects.file_registry import MANIFEST, lists_files, path_of
-from synod.metadata.space.released import read_deleted
+from synod.metadata.runs.lifecycle.run_directories import read_run_directory
+from synod.metadata.runs.lifecycle.stored_runs import StoredRuns
 from synod.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:

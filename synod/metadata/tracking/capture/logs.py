@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.stored_runs import StoredRuns
 from synod.metadata.model import RUNNING, TRACEBACK_TAGS, Artifact, Execution
+from synod.metadata.model.errors import InvalidValue
+from synod.metadata.runs.lifecycle.stored_runs import StoredRuns
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
 from synod.metadata.tracking.capture.output_text import OMITTED

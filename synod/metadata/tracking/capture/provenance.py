@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from synod.metadata.arguments import storable_text
+from synod.metadata.model.arguments import storable_text
 from synod.metadata.tracking.capture.redaction import redact_arguments
 
 COMMAND_CHARACTERS_MAX: Final = 8000

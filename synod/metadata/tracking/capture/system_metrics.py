@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from replica.client.errors import SynodError
 from replica.extras import install_command
-from synod.metadata.errors import MissingLibrary
 from synod.metadata.model import now_ms
+from synod.metadata.model.errors import MissingLibrary
 
 INTERVAL_S: Final = 10.0
 MEGABYTE: Final = 1 << 20

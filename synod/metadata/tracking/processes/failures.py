@@ -9,9 +9,9 @@ import traceback
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from synod.metadata.arguments import storable_text
-from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End
 from synod.metadata.model import CANCELED, COMPLETE, FAILED
+from synod.metadata.model.arguments import storable_text
+from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, End
 
 TERMINATED: Final = "terminated by SIGTERM"
 

@@ -14,9 +14,9 @@ from typing import Final
 from replica.client.errors import Closed, LeaseUnknown, SynodError, WrongCluster
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.errors import RunLost
-from synod.metadata.lifecycle.records import Header
-from synod.metadata.lifecycle.states import lease_ended, reclaim_run
+from synod.metadata.model.errors import RunLost
+from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.states import lease_ended, reclaim_run
 
 RENEWALS: Final = 3
 """Renewals within the lease's time to live."""

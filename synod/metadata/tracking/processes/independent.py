@@ -9,16 +9,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from synod.metadata.attempts.creation import prepare_run
-from synod.metadata.attempts.key_lookup import find_target
-from synod.metadata.attempts.records import CREATOR, read_attempts
-from synod.metadata.attempts.starter import AttemptStarter
 from synod.metadata.backend import Backend
-from synod.metadata.errors import RunLost
-from synod.metadata.lifecycle.records import Header
-from synod.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
 from synod.metadata.model import RUNNING, Execution
+from synod.metadata.model.errors import RunLost
 from synod.metadata.objects.params import batches, write_params
+from synod.metadata.runs.attempts.creation import prepare_run
+from synod.metadata.runs.attempts.key_lookup import find_target
+from synod.metadata.runs.attempts.records import CREATOR, read_attempts
+from synod.metadata.runs.attempts.starter import AttemptStarter
+from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.states import end_run, read_owned_run, require_owned_run
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.processes import ranks
 from synod.metadata.tracking.processes.launch import same_launch

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final
 
-from synod.metadata.arguments import as_int, storable_text
-from synod.metadata.lifecycle.records import Launch
-from synod.metadata.properties import validate_name
+from synod.metadata.model.arguments import as_int, storable_text
+from synod.metadata.objects.properties import validate_name
+from synod.metadata.runs.lifecycle.records import Launch
 
 RANK_DIGITS_MAX: Final = 9
 

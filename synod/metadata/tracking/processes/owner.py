@@ -18,9 +18,9 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.errors import RunLost, WrongState
-from synod.metadata.lifecycle.records import Begin, End, Header
 from synod.metadata.model import COMPLETE, RUN_TYPE, RUNNING, Artifact, Execution, now_ms
+from synod.metadata.model.errors import RunLost, WrongState
+from synod.metadata.runs.lifecycle.records import Begin, End, Header
 from synod.metadata.storage.artifact_root import RootAccess, RootLocator
 from synod.metadata.tracking.artifacts.file_queue import FileQueue
 from synod.metadata.tracking.artifacts.files import UploadFailed

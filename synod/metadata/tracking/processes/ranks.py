@@ -12,15 +12,15 @@ from typing import Final
 
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
 from replica.system.platforms import now
-from synod.metadata.attempts.creation import record_spool
-from synod.metadata.attempts.key_lookup import find_run, find_target
-from synod.metadata.attempts.records import StoredAttempt, read_attempts, restarts_since
-from synod.metadata.attempts.resume import already_complete
-from synod.metadata.attempts.starter import bind_header
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
-from synod.metadata.lifecycle.records import KEY_TAG, Attempt, Header
 from synod.metadata.model import COMPLETE, RUNNING, Execution
+from synod.metadata.model.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
+from synod.metadata.runs.attempts.creation import record_spool
+from synod.metadata.runs.attempts.key_lookup import find_run, find_target
+from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, restarts_since
+from synod.metadata.runs.attempts.resume import already_complete
+from synod.metadata.runs.attempts.starter import bind_header
+from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Header
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import logger

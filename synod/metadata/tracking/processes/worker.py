@@ -25,11 +25,11 @@ from replica.client.errors import SynodError
 from replica.client.port import scheme_of
 from replica.ownership.process import Liveness
 from replica.system.platforms import now
-from synod.metadata.attempts.resume import read_fence
 from synod.metadata.backend import Backend
-from synod.metadata.errors import RunLost
-from synod.metadata.lifecycle.records import Header
 from synod.metadata.model import RUNNING, Artifact, Execution
+from synod.metadata.model.errors import RunLost
+from synod.metadata.runs.attempts.resume import read_fence
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.artifacts.files import UploadFailed
 from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.connections import CONNECTIONS

@@ -9,13 +9,13 @@ from typing import Any, TypeAlias
 import msgspec
 
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.attempts.media import DEFAULT_STEP_PROPERTY
-from synod.metadata.errors import RunLost
-from synod.metadata.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.rows import Series
 from synod.metadata.model import MODEL_TYPE, Artifact, Best, MetricOrigin, Point
-from synod.metadata.scores.later_values import LaterValues, with_later_values
+from synod.metadata.model.errors import RunLost
+from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY
+from synod.metadata.runs.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
+from synod.metadata.runs.scores.later_values import LaterValues, with_later_values
 
 
 class Points(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):

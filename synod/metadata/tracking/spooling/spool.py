@@ -28,8 +28,8 @@ from replica.client.forking import GUARD
 from replica.files.atomic_files import AtomicFile, flush_directory, flush_path, write_locked
 from replica.ownership.process import Liveness
 from replica.system.platforms import O_BINARY
-from synod.metadata.errors import WrongLayout
-from synod.metadata.lifecycle.records import FORMATS, Header
+from synod.metadata.model.errors import WrongLayout
+from synod.metadata.runs.lifecycle.records import FORMATS, Header
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.log_liveness import WriterMark, writer_liveness
 from synod.metadata.tracking.spooling.records import Cursor, Points, Record

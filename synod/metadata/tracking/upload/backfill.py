@@ -11,10 +11,13 @@ import msgspec
 from msgspec.structs import replace
 
 from synod.metadata.assets.media_names import STEP_PROPERTY
-from synod.metadata.attempts.history import encode_params
-from synod.metadata.attempts.late_attempts import CurveMerge, merge_late_attempts
-from synod.metadata.attempts.media import DEFAULT_STEP_PROPERTY, write_hidden_media
-from synod.metadata.attempts.records import (
+from synod.metadata.backend import Backend
+from synod.metadata.model import FILE_TYPE, LATE_PROPERTY, RUN_TYPE, TRACEBACK_TAGS, Artifact, asset_name_of
+from synod.metadata.objects.params import read_params, write_params
+from synod.metadata.runs.attempts.history import encode_params
+from synod.metadata.runs.attempts.late_attempts import CurveMerge, merge_late_attempts
+from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY, write_hidden_media
+from synod.metadata.runs.attempts.records import (
     CREATOR,
     NO_FENCE,
     Outcome,
@@ -22,11 +25,8 @@ from synod.metadata.attempts.records import (
     decode_attempt,
     read_attempts,
 )
-from synod.metadata.attempts.starter import place_late_outputs, replaces_training
-from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.records import End, Header
-from synod.metadata.model import FILE_TYPE, LATE_PROPERTY, RUN_TYPE, TRACEBACK_TAGS, Artifact, asset_name_of
-from synod.metadata.objects.params import read_params, write_params
+from synod.metadata.runs.attempts.starter import place_late_outputs, replaces_training
+from synod.metadata.runs.lifecycle.records import End, Header
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder

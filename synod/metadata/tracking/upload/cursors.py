@@ -8,10 +8,10 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.attempts.notes import (
+from synod.metadata.runs.attempts.notes import (
     ClaimWriter,
 )
-from synod.metadata.lifecycle.states import require_owned_run, run_keys
+from synod.metadata.runs.lifecycle.states import require_owned_run, run_keys
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.spooling.records import (

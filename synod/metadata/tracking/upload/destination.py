@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from replica.client.errors import InvalidArgument
-from synod.metadata.attempts.notes import (
+from synod.metadata.backend import Backend
+from synod.metadata.model.errors import AlreadyExists, NotFound, UnitTooLarge, WrongState
+from synod.metadata.runs.attempts.notes import (
     ChangeWarning,
     identify_attempt,
 )
-from synod.metadata.attempts.starter import Predecessor
-from synod.metadata.backend import Backend
-from synod.metadata.errors import AlreadyExists, NotFound, UnitTooLarge, WrongState
-from synod.metadata.lifecycle.records import Header
+from synod.metadata.runs.attempts.starter import Predecessor
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.processes.heartbeat import Heartbeat
 from synod.metadata.tracking.recorder import Recorder
 from synod.metadata.tracking.upload.backfill import Backfill

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from replica.client.errors import SynodError
-from synod.metadata.errors import RunLost, UnitTooLarge
-from synod.metadata.lifecycle.outputs import Publication
-from synod.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End
-from synod.metadata.lifecycle.states import write_result
 from synod.metadata.model import (
     COMPLETE,
     FAILED,
 )
+from synod.metadata.model.errors import RunLost, UnitTooLarge
 from synod.metadata.objects import staging
-from synod.metadata.scores.later_values import move_notes, store_choice
+from synod.metadata.runs.lifecycle.outputs import Publication
+from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, End
+from synod.metadata.runs.lifecycle.states import write_result
+from synod.metadata.runs.scores.later_values import move_notes, store_choice
 from synod.metadata.storage import archive_keys
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import ArchiveSection

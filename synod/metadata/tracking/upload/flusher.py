@@ -11,8 +11,8 @@ from replica.client.errors import Closed, Indefinite, Overloaded, StorageFull, S
 from replica.client.store import successor_of
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AttemptNotStarted, NotFound, RunLost
 from synod.metadata.model import Artifact, Execution
+from synod.metadata.model.errors import AttemptNotStarted, NotFound, RunLost
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.tracking.artifacts.file_queue import FileWork
 from synod.metadata.tracking.artifacts.files import UploadFailed

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from replica.client.errors import Indefinite, Unavailable
 from replica.ownership.process import Liveness
-from synod.metadata.attempts.key_lookup import find_target
 from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.records import Header
+from synod.metadata.runs.attempts.key_lookup import find_target
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.processes.independent import resumes_by_id
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import logger

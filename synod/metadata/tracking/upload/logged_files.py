@@ -9,23 +9,23 @@ from typing import Final
 import msgspec
 
 from replica.client.errors import SynodError
-from synod.metadata.attempts.media import (
-    ATTEMPT_PROPERTY,
-    DEFAULT_STEP_PROPERTY,
-    IMAGES_TAG,
-    TABLES_TAG,
-    write_media,
-)
+from synod.metadata.maintenance.space.checkpoints import Retention, read_superseded, without_cut_off
+from synod.metadata.maintenance.space.deleter import default_policy, delete_selection
+from synod.metadata.maintenance.space.planner import Scope
+from synod.metadata.maintenance.space.reports import REASONS
 from synod.metadata.model import (
     FILE_TYPE,
     MODEL_TYPE,
     WRITER_PROPERTY,
     Artifact,
 )
-from synod.metadata.space.checkpoints import Retention, read_superseded, without_cut_off
-from synod.metadata.space.deleter import default_policy, delete_selection
-from synod.metadata.space.planner import Scope
-from synod.metadata.space.reports import REASONS
+from synod.metadata.runs.attempts.media import (
+    ATTEMPT_PROPERTY,
+    DEFAULT_STEP_PROPERTY,
+    IMAGES_TAG,
+    TABLES_TAG,
+    write_media,
+)
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.tracking.artifacts.files import UnusableSource, root_of_upload, store_files
 from synod.metadata.tracking.settings import logger

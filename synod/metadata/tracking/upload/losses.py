@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from synod.metadata.attempts.rollback import existed_at, shares_ids
 from synod.metadata.backend import Backend
-from synod.metadata.errors import NotFound
-from synod.metadata.lifecycle.records import Header
 from synod.metadata.model import RESERVED
+from synod.metadata.model.errors import NotFound
+from synod.metadata.runs.attempts.rollback import existed_at, shares_ids
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.artifacts.files import is_stored
 from synod.metadata.tracking.spooling.records import Cursor, Input, LoggedFile, Record, Tags
 from synod.metadata.tracking.spooling.spool import Log

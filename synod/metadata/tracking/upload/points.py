@@ -7,17 +7,17 @@ from contextlib import suppress
 
 from replica.client import Put
 from replica.kv.operations import Simple
-from synod.metadata.attempts.history import encode_params
-from synod.metadata.attempts.notes import (
-    ClaimWriter,
-    points_before,
-)
-from synod.metadata.attempts.rollback import existed_at
-from synod.metadata.errors import NotFound, WrongState
-from synod.metadata.lifecycle.states import require_owned_run
 from synod.metadata.metrics.appender import WriterCursor
 from synod.metadata.metrics.archive import encode_block
 from synod.metadata.metrics.rows import Series
+from synod.metadata.model.errors import NotFound, WrongState
+from synod.metadata.runs.attempts.history import encode_params
+from synod.metadata.runs.attempts.notes import (
+    ClaimWriter,
+    points_before,
+)
+from synod.metadata.runs.attempts.rollback import existed_at
+from synod.metadata.runs.lifecycle.states import require_owned_run
 from synod.metadata.storage import archive_keys
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import ArchiveSection

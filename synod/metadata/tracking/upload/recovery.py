@@ -13,10 +13,10 @@ import msgspec
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.ownership.process import Liveness
 from synod.metadata.backend import Backend
-from synod.metadata.errors import AttemptNotStarted, RunLost, WrongLayout
-from synod.metadata.lifecycle.records import Attempt, End, Header
-from synod.metadata.lifecycle.states import end_run
 from synod.metadata.model import FAILED, LEASE_ENDED, Execution
+from synod.metadata.model.errors import AttemptNotStarted, RunLost, WrongLayout
+from synod.metadata.runs.lifecycle.records import Attempt, End, Header
+from synod.metadata.runs.lifecycle.states import end_run
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.tracking.artifacts.files import UploadFailed
 from synod.metadata.tracking.processes.independent import is_alone, replay_attempt, resumes_by_id

@@ -7,13 +7,13 @@ from typing import Final
 
 import msgspec
 
-from synod.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
-from synod.metadata.attempts.forks import without_required_source
-from synod.metadata.attempts.rollback import Rebinder, needs_rebinding
-from synod.metadata.attempts.starter import AttemptStarter, ImportedAttempt, bind_run
-from synod.metadata.errors import AlreadyExists
-from synod.metadata.lifecycle.states import require_owned_run
+from synod.metadata.model.errors import AlreadyExists
 from synod.metadata.objects.params import put_params
+from synod.metadata.runs.attempts.creation import built_in_types, create_run, prepare_run, record_spool
+from synod.metadata.runs.attempts.forks import without_required_source
+from synod.metadata.runs.attempts.rollback import Rebinder, needs_rebinding
+from synod.metadata.runs.attempts.starter import AttemptStarter, ImportedAttempt, bind_run
+from synod.metadata.runs.lifecycle.states import require_owned_run
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.processes.ranks import join_attempt
 from synod.metadata.tracking.upload.backfill import plan_backfill

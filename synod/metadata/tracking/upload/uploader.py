@@ -13,14 +13,14 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from synod.metadata.attempts.late_attempts import merge_late_attempts
 from synod.metadata.backend import Backend
-from synod.metadata.lifecycle.records import End, Header
 from synod.metadata.model import (
     Artifact,
     Execution,
 )
 from synod.metadata.objects.params import write_params
+from synod.metadata.runs.attempts.late_attempts import merge_late_attempts
+from synod.metadata.runs.lifecycle.records import End, Header
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder

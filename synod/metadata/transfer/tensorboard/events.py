@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from replica.extras import extra
 from synod.metadata.assets.media_names import MediaKind, MediaName
-from synod.metadata.errors import InvalidValue
 from synod.metadata.metrics.points import validate_metric_name, validate_step
 from synod.metadata.model import Point
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.tracking.artifacts.media import Histogram, encode_histogram, image_extension
 
 with extra("tensorboard"):

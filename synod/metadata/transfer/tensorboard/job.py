@@ -18,16 +18,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from synod.metadata.attempts.creation import create_run, prepare_run
-from synod.metadata.attempts.key_lookup import external_id_for, find_run
-from synod.metadata.attempts.media import read_media, write_media
-from synod.metadata.attempts.records import NO_FENCE
-from synod.metadata.attempts.resume import resume_run
-from synod.metadata.attempts.starter import AttemptStarter, bind_run
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import InvalidValue
-from synod.metadata.lifecycle.records import Attempt, Begin, End, Header, Launch
-from synod.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.journal import missing_points
 from synod.metadata.metrics.rows import Series
@@ -42,8 +32,18 @@ from synod.metadata.model import (
     is_deleted,
     now_ms,
 )
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.params import put_params
-from synod.metadata.properties import validate_name
+from synod.metadata.objects.properties import validate_name
+from synod.metadata.runs.attempts.creation import create_run, prepare_run
+from synod.metadata.runs.attempts.key_lookup import external_id_for, find_run
+from synod.metadata.runs.attempts.media import read_media, write_media
+from synod.metadata.runs.attempts.records import NO_FENCE
+from synod.metadata.runs.attempts.resume import resume_run
+from synod.metadata.runs.attempts.starter import AttemptStarter, bind_run
+from synod.metadata.runs.lifecycle.records import Attempt, Begin, End, Header, Launch
+from synod.metadata.runs.lifecycle.states import require_owned_run, run_keys, write_result
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.tracking.artifacts.files import UploadFailed, root_of_upload, store_files

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from synod.metadata.errors import InvalidValue
 from synod.metadata.metrics.points import validate_metric_name
 from synod.metadata.model import Point
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.transfer.tensorboard.events import RunEvents
 
 

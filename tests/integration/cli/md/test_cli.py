@@ -16,10 +16,10 @@ from replica.client import connect
 from synod.cli import main
 from synod.cli.md.runs import plot_lines
 from synod.metadata import Metadata, Point
-from synod.metadata.lifecycle.trash import set_experiment_deleted
+from synod.metadata.maintenance.space.reports import Deletion, describe_deletion
 from synod.metadata.metrics.series import SeriesReader
-from synod.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
-from synod.metadata.space.reports import Deletion, describe_deletion
+from synod.metadata.query.rendering.graphs import NoGraphviz, dot, svg, tree
+from synod.metadata.runs.lifecycle.trash import set_experiment_deleted
 from tests.support.replica_process import replica_process
 from tests.unit.metadata.mlflow.importer.mlflow_sources import database as mlflow_database
 
@@ -237,7 +237,7 @@ def test_a_tree_marks_repeated_nodes_and_terminates_on_cycles() -> None:
 
 
 def test_svg_without_graphviz_fails_with_advice(monkeypatch) -> None:
-    monkeypatch.setattr("synod.metadata.rendering.graphs.shutil.which", lambda _name: None)
+    monkeypatch.setattr("synod.metadata.query.rendering.graphs.shutil.which", lambda _name: None)
     with pytest.raises(NoGraphviz, match="install Graphviz"):
         svg("digraph {}")
 

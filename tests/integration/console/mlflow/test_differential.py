@@ -18,9 +18,9 @@ import pytest
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from deploy import Cluster
 from replica.client import connect
-from synod.metadata.batching import map_concurrently
-from synod.metadata.check import check
 from synod.metadata.index.engine import BEHIND_REVISIONS
+from synod.metadata.maintenance.check import check
+from synod.metadata.storage.batching import map_concurrently
 from tests.integration.console.mlflow.differential_support import Server, first_difference
 from tests.integration.console.mlflow.random_calls import Call, RandomCalls
 from tests.integration.console.mlflow.random_trace_calls import trace_calls

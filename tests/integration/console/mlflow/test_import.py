@@ -20,7 +20,7 @@ from click.testing import CliRunner
 import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from synod.cli import main
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
 from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
 from tests.support.postgresql import PASSWORD, postgresql_server

@@ -9,7 +9,7 @@ import synod
 from deploy import Cluster
 from replica.client import connect
 from synod.metadata import Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.mlflow import console_process, mlflow_python, run_script
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

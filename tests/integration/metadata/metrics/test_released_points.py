@@ -9,7 +9,7 @@ import pytest
 from deploy import Cluster
 from synod.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
 from tests.support.releases import environment_of, released_sources, with_each_older_client
@@ -22,7 +22,7 @@ import replica
 assert replica.__file__.startswith(os.getcwd())
 from synod.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
 

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import synod
 from synod.cli.md.import_export import import_command
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.transfer.tensorboard.job import import_tensorboard
 from tests.model.copies.world import interrupted

@@ -6,8 +6,8 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata, StaleRevision
-from synod.metadata.backup import api, creation
 from synod.metadata.transfer import export
+from synod.metadata.transfer.backup import api, creation
 from tests.support.nodes import eventually, nodes
 
 pytestmark = pytest.mark.heavy

@@ -12,7 +12,7 @@ from bench.micro.micro_metadata.scale import LAYER, fill
 from bench.micro.micro_metadata.workload import metadata_mix, steps
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 
 
 @pytest.mark.heavy

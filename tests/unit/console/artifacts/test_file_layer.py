@@ -16,7 +16,7 @@ from synod.datasets.content import Changed, NoData
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata, NotFound
-from synod.metadata.backup.api import backup, restore
+from synod.metadata.transfer.backup.api import backup, restore
 from synod.metadata.uploads import file_locks, manifests
 from tests.support.file_site import FileSite, Refused
 from tests.support.mlflow_routes import api_client
@@ -493,5 +493,5 @@ async def test_a_download_does_not_read_the_records_of_all_files(site, monkeypat
     await site.put(run, "deleted", b"d")
     await site.md.delete((await site.md.files(run))["deleted"], remove_files=False)
     uri = await site.download_uri(await site.register(run, "model"))
-    monkeypatch.delattr("synod.metadata.space.released.FileGroup")
+    monkeypatch.delattr("synod.metadata.maintenance.space.released.FileGroup")
     assert await site.proxied(uri) == MODEL

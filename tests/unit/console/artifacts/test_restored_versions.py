@@ -6,9 +6,9 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.backup.api import backup, restore
-from synod.metadata.check import check
-from synod.metadata.lifecycle.records import KEY_TAG
+from synod.metadata.maintenance.check import check
+from synod.metadata.runs.lifecycle.records import KEY_TAG
+from synod.metadata.transfer.backup.api import backup, restore
 from synod.metadata.uploads import manifests
 from tests.support.file_site import FileSite
 from tests.support.mlflow_routes import api_client

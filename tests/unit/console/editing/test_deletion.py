@@ -7,7 +7,7 @@ from synod.metadata.mlflow.api import MlflowStore
 from tests.support.space import contents, train
 from tests.unit.console.editing.actions_support import form_key
 from tests.unit.console.editing.deletion_support import api, root
-from tests.unit.metadata.space.interleavings_support import Interleaved
+from tests.unit.metadata.maintenance.space.interleavings_support import Interleaved
 
 __all__ = ["root"]
 

@@ -8,7 +8,7 @@ import pytest
 
 from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata, NotFound
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.transfer import export, import_records

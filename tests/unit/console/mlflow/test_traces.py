@@ -14,15 +14,15 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 
 from synod.console.mlflow.traces import otlp, otlp_codec
 from synod.metadata import AsyncMetadata
-from synod.metadata.backup.api import backup, restore
-from synod.metadata.check import check
-from synod.metadata.errors import Referenced
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api.errors import MlflowError
 from synod.metadata.mlflow.api.traces import conventions
 from synod.metadata.model import now_ms
+from synod.metadata.model.errors import Referenced
 from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
 from synod.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
 from synod.metadata.traces.store import BATCHES_MAX, open_traces
+from synod.metadata.transfer.backup.api import backup, restore
 from tests.support.mlflow_routes import FILES
 from tests.support.traces import (
     V2,
@@ -371,7 +371,7 @@ async def test_gc_removes_old_links_to_traces_that_never_arrived(site, monkeypat
     run = (await site.http.post(V2 + "runs/create", json={"experiment_id": site.experiment})).json()["run"]["info"]
     await site.http.post(V2 + "traces/link-to-run", json={"trace_ids": [ONE, TWO], "run_id": run["run_id"]})
     await site.md.gc(grace_s=0)
-    monkeypatch.setattr("synod.metadata.space.traces.now_ms", lambda: now_ms() + 2 * 86_400_000)
+    monkeypatch.setattr("synod.metadata.maintenance.space.traces.now_ms", lambda: now_ms() + 2 * 86_400_000)
     await site.md.gc(dry_run=True)
     await site.other.start(ONE)
     await site.md.gc()

@@ -6,7 +6,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.mlflow_routes import api_client
 from tests.support.rounds import Meter
 from tests.support.traces import V2, TraceClient, trace_id

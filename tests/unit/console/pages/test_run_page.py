@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from synod.console.pages import files
-from synod.metadata.errors import StaleRevision
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.mlflow.api.store import MlflowStore
+from synod.metadata.model.errors import StaleRevision
 
 pytestmark = pytest.mark.heavy
 

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from synod.console.plots import history_curves
-from synod.metadata.attempts.forks import link_to_source
-from synod.metadata.lifecycle.records import Fork
 from synod.metadata.metrics import columns, envelopes
+from synod.metadata.runs.attempts.forks import link_to_source
+from synod.metadata.runs.lifecycle.records import Fork
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from synod.console import Settings, create_app
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.support.restores import restorable_store
 
 pytestmark = pytest.mark.heavy

@@ -13,7 +13,7 @@ from synod.console.pages import grouping, objects
 from synod.console.plots.axes import to_axis
 from synod.console.tables.columns import Column
 from synod.console.tables.hyperparameters import is_hyperparameter
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from tests.unit.console.pages.pages_support import names_in
 from tests.unit.console.tables.run_table_support import change
 from tests.unit.console.tables.sweeps_support import log_sweep

@@ -13,7 +13,7 @@ import pytest
 from synod.datasets.content import ContentError, WrongKey
 from synod.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, profiling, record
 from synod.datasets.exploration.workspace import Workspace
-from synod.metadata.errors import Referenced
+from synod.metadata.model.errors import Referenced
 
 pytestmark = pytest.mark.heavy
 

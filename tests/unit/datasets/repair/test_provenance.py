@@ -8,9 +8,9 @@ from click.testing import CliRunner
 
 import synod
 from synod.cli import main
-from synod.metadata.attempts.forks import link_tags
-from synod.metadata.check import check
-from synod.metadata.space.provenance import ProvenanceKeeper
+from synod.metadata.maintenance.check import check
+from synod.metadata.maintenance.space.provenance import ProvenanceKeeper
+from synod.metadata.runs.attempts.forks import link_tags
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.heavy

@@ -11,7 +11,7 @@ from replica.client.errors import Closed, Unavailable
 from synod.metadata import AliasMoved, AsyncMetadata, InvalidValue, NotFound, WrongState
 from synod.metadata.assets import promotion_log
 from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_STAGE_TAG
 from synod.metadata.transfer import export, import_records

@@ -93,7 +93,7 @@ def test_a_number_after_an_alias_is_a_version_of_its_asset(md, where, caplog):
 
 
 def test_the_top_level_functions_follow_an_alias(md, where, store, monkeypatch):
-    monkeypatch.setattr("synod.metadata.fluent.Store", lambda *_: nullcontext(store))
+    monkeypatch.setattr("synod.metadata.api.fluent.Store", lambda *_: nullcontext(store))
     for number in (1, 2):
         md.publish(md.draft("model", "net"))
         synod.set_alias("net@production", number, **where)

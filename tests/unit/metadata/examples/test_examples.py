@@ -2,8 +2,8 @@
 
 import pytest
 
-from synod.metadata.check import check
-from synod.metadata.rendering.graphs import tree
+from synod.metadata.maintenance.check import check
+from synod.metadata.query.rendering.graphs import tree
 
 
 def test_digits_go_from_bytes_to_production_and_can_be_traced_back(md):

@@ -6,10 +6,10 @@ import random
 import pytest
 
 from synod.metadata import FilterError
-from synod.metadata.attempts.starter import AttemptStarter
 from synod.metadata.index import cells, scans
-from synod.metadata.lifecycle.records import Attempt, Begin, Header, Launch
 from synod.metadata.query.pages import PageScanner
+from synod.metadata.runs.attempts.starter import AttemptStarter
+from synod.metadata.runs.lifecycle.records import Attempt, Begin, Header, Launch
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.heavy

@@ -19,13 +19,13 @@ from replica.client.errors import PermissionDenied, StorageFull
 from replica.kv.operations import Delete, DeleteRange
 from synod.console.plots.curves import CurveCache
 from synod.metadata import AsyncMetadata, Point
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.metrics import merger, points
 from synod.metadata.metrics.columns import by_step, decode_column, encode_column
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
-from synod.metadata.results import Curve
+from synod.metadata.model.results import Curve
 from synod.metadata.storage.keys import Keys
 from synod.metadata.tracking.upload.endings import EndWriter
 from tests.support.rounds import Meter

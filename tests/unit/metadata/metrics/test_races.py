@@ -8,9 +8,9 @@ import pytest
 
 from replica.client import MaybeCommitted, SynodError, Unavailable
 from synod.metadata import AsyncMetadata, NotFound
-from synod.metadata.lifecycle.records import Header
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.spooling.records import Points
 from synod.metadata.tracking.spooling.spool import LogWriter
 from synod.metadata.tracking.upload.uploader import Uploader

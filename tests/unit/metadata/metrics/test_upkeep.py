@@ -8,7 +8,7 @@ import zlib
 import pytest
 
 from synod.metadata import AsyncMetadata, Point
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.metrics import merger, rows, tail_summaries
 from synod.metadata.metrics.summaries import WriterSummary
 from synod.metadata.metrics.tail_summaries import decode_tail_summary

@@ -22,7 +22,7 @@ from synod.metadata import (
     WrongLayout,
     WrongValue,
 )
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 
 
 def test_a_type_grows_by_additions(md):

@@ -6,7 +6,7 @@ import pytest
 
 import synod.metadata.query.creation_order
 import synod.metadata.query.range_cache
-from synod.metadata.errors import StaleRevision
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.query.creation_order import CreationOrder
 from tests.support.sweeps import sweep
 

@@ -8,7 +8,7 @@ import synod.metadata.query.index_cache
 import synod.metadata.query.range_cache
 from replica.client import KeyValue
 from replica.client.errors import Unavailable
-from synod.metadata.errors import StaleRevision
+from synod.metadata.model.errors import StaleRevision
 from synod.metadata.query.index_cache import CachedIndex, IndexCache
 from tests.support.sweeps import sweep
 

@@ -11,7 +11,7 @@ import pytest
 from replica.client import connect
 from replica.client.errors import MaybeCommitted
 from synod.metadata import AsyncMetadata, FilterError, InvalidValue, Metadata, MetricSummary, NotFound, StaleRevision
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.query import pages
 from synod.metadata.storage.keys import LAYOUT
 from tests.formats.metadata.__main__ import RUNS

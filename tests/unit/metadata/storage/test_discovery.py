@@ -11,7 +11,7 @@ from synod.metadata.storage.discovery import find_prefixes
 from synod.metadata.storage.file_paths import hash_path
 from synod.metadata.storage.keys import Keys, hexadecimal
 from synod.metadata.storage.trace_keys import TraceKeys
-from tests.unit.metadata.backup.conftest import root
+from tests.unit.metadata.transfer.backup.conftest import root
 
 __all__ = ["root"]
 

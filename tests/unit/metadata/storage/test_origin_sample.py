@@ -10,7 +10,7 @@ import fsspec
 import pytest
 
 import synod
-from synod.metadata.lifecycle.trash import cause_of
+from synod.metadata.runs.lifecycle.trash import cause_of
 from synod.metadata.storage.codec import decode_object, encode
 from tests.formats.origins.__main__ import ARCHIVE, ARTIFACTS
 from tests.formats.outputs.__main__ import ARCHIVE as OUTPUTS

@@ -5,9 +5,9 @@ from ast import literal_eval
 
 import pytest
 
-from tests.unit.metadata.attempts.related_runs_support import shown
-from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
-from tests.unit.metadata.scores.best_checkpoint_support import contents, save  # noqa: F401 - a fixture
+from tests.unit.metadata.runs.attempts.related_runs_support import shown
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.runs.scores.best_checkpoint_support import contents, save  # noqa: F401 - a fixture
 
 # ruff: noqa: F811
 

@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 import synod
-from synod.metadata.lifecycle.records import Header
 from synod.metadata.objects.params import flatten
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.links import run_url
 
 

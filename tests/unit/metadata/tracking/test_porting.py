@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import synod
-from tests.unit.metadata.attempts.requeue_support import job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.runs.attempts.requeue_support import job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -7,7 +7,7 @@ import pytest
 from replica.client import connect_async
 from replica.client.errors import Closed, MaybeCommitted
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.transfer import bulk_writer, export, import_records
 from synod.metadata.transfer.records import End, Header, ObjectRecord, PointsRecord, escape_floats
 from tests.support.rounds import Meter

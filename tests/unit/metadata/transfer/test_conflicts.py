@@ -5,7 +5,7 @@ from click.testing import CliRunner
 
 from synod.cli import main
 from synod.metadata import AsyncMetadata, Metadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.model import DELETED_PROPERTY
 from synod.metadata.transfer import export, import_records
 

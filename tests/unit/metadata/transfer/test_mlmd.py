@@ -11,7 +11,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.transfer import TransferFileError, import_records
 from synod.metadata.transfer.from_mlmd import read_mlmd
 from synod.metadata.transfer.records import FormerOrigins, Header, ObjectRecord, PointsRecord, TypeRecord

@@ -6,7 +6,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
 
 

@@ -11,11 +11,6 @@ from typing import Any, Final
 import msgspec
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
-from synod.metadata.errors import NotFound, WrongState
-from synod.metadata.homes import find_other_home
-from synod.metadata.identifiers import MODEL_PREFIX, mlflow_home_id
-from synod.metadata.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
 from synod.metadata.metrics.names import parse_series_name
 from synod.metadata.mlflow.api.entities import Metric, Pair, json_number
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
@@ -38,10 +33,15 @@ from synod.metadata.model import (
     is_deleted,
     now_ms,
 )
+from synod.metadata.model.errors import NotFound, WrongState
+from synod.metadata.model.homes import find_other_home
+from synod.metadata.model.identifiers import MODEL_PREFIX, mlflow_home_id
 from synod.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
+from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.spellings import parse_param, spelling_of
 from synod.metadata.objects.tags import split_tags
-from synod.metadata.properties import validate_name
+from synod.metadata.runs.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.locations import Locations

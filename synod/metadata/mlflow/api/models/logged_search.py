@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Final, get_args
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.index.definitions import Projection
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.view import View
@@ -21,6 +20,7 @@ from synod.metadata.mlflow.api.paging import validate_max_results
 from synod.metadata.mlflow.api.validation import validate_count
 from synod.metadata.model import LOGGED_MODEL_TYPE, is_deleted
 from synod.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
+from synod.metadata.storage.batching import map_concurrently
 
 PAGE_MODELS: Final = 50
 

@@ -19,7 +19,6 @@ from synod.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
 from synod.metadata.assets.renaming import RETIRED
 from synod.metadata.assets.stages import STAGES, stage_of
 from synod.metadata.assets.versions import ASSET_NAME_BYTES_MAX
-from synod.metadata.identifiers import MODEL_PREFIX
 from synod.metadata.mlflow.api.entities import Metric, Pair, to_pairs
 from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.mapping import SPELLING
@@ -33,6 +32,7 @@ from synod.metadata.model import (
     Artifact,
     author_of,
 )
+from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
 VERSIONS_TAG: Final = "mlflow.modelVersions"

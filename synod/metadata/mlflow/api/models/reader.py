@@ -11,10 +11,6 @@ from synod.metadata.assets.models import ModelHead
 from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
-from synod.metadata.homes import choose_home
-from synod.metadata.identifiers import MODEL_PREFIX
-from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.mlflow.api.errors import invalid, not_found
 from synod.metadata.mlflow.api.models import mapping
 from synod.metadata.mlflow.api.models.entities import Alias, ModelVersion, RegisteredModel
@@ -30,6 +26,10 @@ from synod.metadata.model import (
     Execution,
     is_deleted,
 )
+from synod.metadata.model.homes import choose_home
+from synod.metadata.model.identifiers import MODEL_PREFIX
+from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.file_paths import PINNED, is_pinned, parse_path
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.pin_records import PointerName

@@ -10,7 +10,6 @@ from typing import Final
 from synod.metadata.assets.models import ModelHead, is_registered
 from synod.metadata.assets.renaming import RETIRED
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.index.definitions import Aspect, Cell, Projection
 from synod.metadata.mlflow.api.models.entities import ModelVersion
 from synod.metadata.mlflow.api.models.mapping import VersionDetails, details_of
@@ -18,6 +17,7 @@ from synod.metadata.mlflow.api.models.reader import RegistryReader
 from synod.metadata.model import PROMPT_TAG, REGISTERED_MODEL_TYPE, Artifact, asset_name_of
 from synod.metadata.query.indexed_models import IndexedModels
 from synod.metadata.query.syntax import Field
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 KIND: Final = Field("", "kind")

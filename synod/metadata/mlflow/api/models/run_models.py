@@ -12,8 +12,6 @@ from replica.text.asset_names import split_name
 from synod.metadata.assets.file_tree import is_within, overlap, relative_name
 from synod.metadata.assets.ordering import sort_outputs
 from synod.metadata.backend import Backend
-from synod.metadata.homes import choose_home
-from synod.metadata.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.model import (
     ARCHIVED,
     DETAILS_PROPERTY,
@@ -24,6 +22,8 @@ from synod.metadata.model import (
     Artifact,
     is_deleted,
 )
+from synod.metadata.model.homes import choose_home
+from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.storage.keys import EdgeCode, type_prefix
 
 

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.view import View
 from synod.metadata.mlflow.api.errors import invalid
@@ -20,6 +19,7 @@ from synod.metadata.mlflow.api.paging import validate_max_results
 from synod.metadata.model import MODEL_TYPE, PROMPT_TAG, Asset
 from synod.metadata.query.indexed_models import IndexedModels
 from synod.metadata.query.syntax import LISTS, NUMERIC, Condition, Field, Order
+from synod.metadata.storage.batching import map_concurrently
 
 CONCURRENT_MODELS: Final = 16
 """Models that a search reads together."""

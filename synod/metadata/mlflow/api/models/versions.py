@@ -12,8 +12,6 @@ from typing import TypeAlias
 from synod.metadata.assets.models import VersionFiles, is_prompt
 from synod.metadata.assets.stages import ACTIVE_STAGES
 from synod.metadata.backend import Backend
-from synod.metadata.errors import Referenced
-from synod.metadata.lifecycle.belongings import read_copied_dependencies
 from synod.metadata.mlflow.api.entities import Pair
 from synod.metadata.mlflow.api.errors import MlflowError, invalid
 from synod.metadata.mlflow.api.models import mapping
@@ -24,7 +22,9 @@ from synod.metadata.mlflow.api.models.registered import RegisteredModelStore
 from synod.metadata.mlflow.api.models.sources import Source, SourceResolver, prompt_source
 from synod.metadata.mlflow.api.runs import RunStore
 from synod.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
+from synod.metadata.model.errors import Referenced
 from synod.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from synod.metadata.runs.lifecycle.belongings import read_copied_dependencies
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 

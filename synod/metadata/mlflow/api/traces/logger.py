@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 from cachetools import LRUCache
 
 from replica.client.errors import InvalidArgument, PermissionDenied
-from synod.metadata.batching import map_concurrently
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.experiments import ExperimentStore, require_active
 from synod.metadata.mlflow.api.runs import RunStore, missing_run
 from synod.metadata.mlflow.api.traces import conventions
 from synod.metadata.mlflow.api.validation import KEY_CHARACTERS_MAX, TAG_CHARACTERS_MAX, validate_count, validate_key
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.traces.files import check_size, merge_spans

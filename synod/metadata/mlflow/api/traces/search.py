@@ -12,12 +12,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from synod.metadata.backend import Backend
-from synod.metadata.batching import map_concurrently
-from synod.metadata.identifiers import mlflow_experiment_id
 from synod.metadata.index.definitions import Entry
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.index.view import View
-from synod.metadata.lifecycle.experiments import experiments_among
 from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.experiments import ExperimentStore
 from synod.metadata.mlflow.api.filters import parse_filter
@@ -45,7 +42,10 @@ from synod.metadata.mlflow.api.traces.query import (
 )
 from synod.metadata.mlflow.api.traces.span_index import SpanIndex
 from synod.metadata.mlflow.api.validation import validate_count
+from synod.metadata.model.identifiers import mlflow_experiment_id
 from synod.metadata.query.syntax import Order
+from synod.metadata.runs.lifecycle.experiments import experiments_among
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
 from synod.metadata.traces.files import merge_spans
 from synod.metadata.traces.model import SESSION, Span, TraceRecord

@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from synod.metadata.batching import batched, map_concurrently
 from synod.metadata.index.cells import select_entries
 from synod.metadata.index.definitions import Aspect, Entry, Projection
 from synod.metadata.index.sql import insert_rows, scalar, to_json
@@ -27,6 +26,7 @@ from synod.metadata.mlflow.api.traces.conventions import expected_spans, span_fi
 from synod.metadata.mlflow.api.traces.fact_tables import SPANS
 from synod.metadata.mlflow.api.traces.projections import Selection, TraceProjections
 from synod.metadata.mlflow.api.traces.query import SPAN_LABELS, Check, span_content, span_value
+from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.traces.files import merge_spans
 from synod.metadata.traces.model import SIZE_STATS, Span, TraceInfo, TraceRecord
 from synod.metadata.traces.store import TraceStore, split_by_size

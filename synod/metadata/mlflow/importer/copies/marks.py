@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from synod.metadata.batching import batched
+from synod.metadata.storage.batching import batched
 
 OWN_TAGS: Final = "synod.export."
 UID_TAG: Final = OWN_TAGS + "uid"

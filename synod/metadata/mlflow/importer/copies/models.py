@@ -8,7 +8,6 @@ from typing import get_args
 import msgspec
 
 from replica.client.errors import PermissionDenied
-from synod.metadata.errors import MetadataError
 from synod.metadata.mlflow.api import MlflowError
 from synod.metadata.mlflow.api.entities import DELETED, Metric
 from synod.metadata.mlflow.api.models.entities import LoggedModel, ModelStatus
@@ -20,6 +19,7 @@ from synod.metadata.mlflow.importer.copies.recognition import DELETED_HERE, OwnC
 from synod.metadata.mlflow.importer.job import ImportJob, is_point
 from synod.metadata.mlflow.importer.source import Row, metric_value
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Asset, Context, Point, is_deleted, now_ms
+from synod.metadata.model.errors import MetadataError
 from synod.metadata.objects.tags import TAG_BYTES_MAX
 from synod.metadata.storage.transaction import TransactionBuilder
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import groupby
 
-from synod.metadata.attempts.records import read_attempts
-from synod.metadata.attempts.selections import read_shared
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.mlflow.importer.copies.limits import names_by_key, point_key
 from synod.metadata.mlflow.importer.job import ImportJob, is_point
 from synod.metadata.mlflow.importer.source import metric_value
 from synod.metadata.model import Point
+from synod.metadata.runs.attempts.records import read_attempts
+from synod.metadata.runs.attempts.selections import read_shared
 
 
 async def import_new_points(job: ImportJob, given: str, run: int, was_here: Callable[[str], bool]) -> set[str]:

@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from synod.metadata.assets.models import is_registered
-from synod.metadata.identifiers import MODEL_PREFIX
 from synod.metadata.mlflow.importer.copies import marks
 from synod.metadata.mlflow.importer.copies.marks import STORE_TAG, UID_TAG, ExportRecord
 from synod.metadata.mlflow.importer.job import ImportJob, is_name
 from synod.metadata.mlflow.importer.source import Row
 from synod.metadata.model import AnyObject, Artifact, Asset, Execution
+from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.exporter import origin_of
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.metadata.errors import AlreadyExists
-from synod.metadata.identifiers import PARENT_TAG
 from synod.metadata.mlflow.api.entities import DELETED, Run
 from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING, STATES
 from synod.metadata.mlflow.api.validation import TAG_CHARACTERS_MAX
@@ -19,6 +17,8 @@ from synod.metadata.mlflow.importer.copies.recognition import DELETED_HERE, OwnC
 from synod.metadata.mlflow.importer.job import ImportJob, fingerprint, is_name, shorten
 from synod.metadata.mlflow.importer.run_links import RunLinks
 from synod.metadata.mlflow.importer.source import Row
+from synod.metadata.model.errors import AlreadyExists
+from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.params import put_params
 from synod.metadata.objects.spellings import parse_param, spelling_of
 

@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 import synod
-from synod.metadata.lifecycle.belongings import TREATMENTS, Belonging, takes
+from synod.metadata.runs.lifecycle.belongings import TREATMENTS, Belonging, takes
 from tests.integration.metadata.mlflow.exporter.answers import read_answers
 from tests.integration.metadata.mlflow.exporter.site import client_of
 from tests.support import releases, traces

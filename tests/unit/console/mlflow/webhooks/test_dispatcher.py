@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from synod.console.mlflow.webhooks import dispatcher
-from synod.metadata.backup.api import backup
+from synod.metadata.transfer.backup.api import backup
 from tests.integration.access.support import console_client
 from tests.support.mlflow_routes import API
 from tests.support.nodes import eventually

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from synod.console.mlflow.webhooks import sender, worker
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.storage.webhook_records import RECENT_MAX, Totals, webhook_prefix
 from synod.metadata.webhooks import queue
 from tests.support.mlflow_routes import API

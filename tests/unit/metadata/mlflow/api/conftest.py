@@ -4,7 +4,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from replica.client import SynodError, connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric, Pair
 from tests.formats.metadata.__main__ import RUNS

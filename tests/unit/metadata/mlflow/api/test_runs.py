@@ -5,10 +5,10 @@ import math
 
 import pytest
 
-from synod.metadata.identifiers import PARENT_TAG
 from synod.metadata.mlflow.api import MlflowError, mapping
 from synod.metadata.mlflow.api.entities import Dataset, DatasetInput, Metric, Pair
 from synod.metadata.model import ACTIVE_FILTER
+from synod.metadata.model.identifiers import PARENT_TAG
 
 
 def as_dict(pairs):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
 from synod.metadata.traces.store import open_traces

@@ -21,9 +21,9 @@ from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from synod.metadata.transfer.exporter import export
 from synod.metadata.transfer.importer import import_records
 from tests.support.trainings import TIMEOUT_S
-from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
-from tests.unit.metadata.backup.restore_support import call
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.tracking.artifacts.checkpoint_order_support import next_millisecond
+from tests.unit.metadata.transfer.backup.restore_support import call
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
 

@@ -12,11 +12,11 @@ import pytest
 import synod
 from replica.client.errors import Unavailable
 from synod.metadata.assets.media_names import MediaName, parse_media_name
-from synod.metadata.attempts import media
+from synod.metadata.runs.attempts import media
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.artifacts.media import MediaEncoder
 from synod.metadata.tracking.upload.recovery import spooled_runs
-from tests.unit.metadata.attempts.requeue_support import PREEMPTED, job, local_store
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store
 from tests.unit.metadata.tracking.artifacts.file_uploads_support import md, storage, sync
 from tests.unit.metadata.tracking.artifacts.media_support import decode, log_shade, logged, shades
 

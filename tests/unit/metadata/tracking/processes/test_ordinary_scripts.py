@@ -15,8 +15,8 @@ import synod
 from replica.client import Store
 from synod.metadata.assets.media_names import parse_media_name
 from tests.support.trainings import TIMEOUT_S
-from tests.unit.metadata.attempts.requeue_support import job, local_store  # noqa: F401 - fixtures
-from tests.unit.metadata.scores.best_checkpoint_support import command, save, where  # noqa: F401 - a fixture
+from tests.unit.metadata.runs.attempts.requeue_support import job, local_store  # noqa: F401 - fixtures
+from tests.unit.metadata.runs.scores.best_checkpoint_support import command, save, where  # noqa: F401 - a fixture
 
 # ruff: noqa: F811
 

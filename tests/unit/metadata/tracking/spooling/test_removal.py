@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 from replica.ownership.process import Kernel, ProcessRecord
 from synod.cli import main
-from synod.metadata.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
 from synod.metadata.tracking.spooling.log_liveness import recorded_writer
 from synod.metadata.tracking.spooling.records import Cursor, LoggedFile, Tags
@@ -31,7 +31,7 @@ PROGRAM = """
 import itertools, os, signal, sys, traceback
 from pathlib import Path
 
-from synod.metadata.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.spooling.records import Tags
 from synod.metadata.tracking.spooling.removal import remove_remnants
 from synod.metadata.tracking.spooling.spool import LogWriter

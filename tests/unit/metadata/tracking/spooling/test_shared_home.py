@@ -27,7 +27,7 @@ from replica.ownership import mounts, process
 from replica.ownership.directory_lock import DirectoryLock, DirectoryOwned
 from replica.ownership.process import Kernel, Liveness, ProcessRecord
 from synod.cli import main
-from synod.metadata.lifecycle.records import Begin, End, Header
+from synod.metadata.runs.lifecycle.records import Begin, End, Header
 from synod.metadata.tracking import local
 from synod.metadata.tracking.spooling.records import Points
 from synod.metadata.tracking.spooling.spool import LogWriter

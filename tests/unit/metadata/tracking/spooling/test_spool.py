@@ -12,8 +12,9 @@ import pytest
 
 from replica.client import SynodError, connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.check import check
-from synod.metadata.lifecycle.records import (
+from synod.metadata.maintenance.check import check
+from synod.metadata.metrics.chunks import pack_chunks
+from synod.metadata.runs.lifecycle.records import (
     FORMATS,
     MEDIA_FORMAT,
     READINGS_FORMAT,
@@ -23,7 +24,6 @@ from synod.metadata.lifecycle.records import (
     Header,
     OutputSpec,
 )
-from synod.metadata.metrics.chunks import pack_chunks
 from synod.metadata.tracking.spooling import spool
 from synod.metadata.tracking.spooling.records import Cursor, Params, Points, Tags
 from synod.metadata.tracking.spooling.spool import Log, LogWriter

@@ -12,8 +12,8 @@ import synod
 from replica.client.errors import WrongCluster
 from synod.cli import main
 from synod.metadata import AsyncMetadata
-from synod.metadata.attempts.rollback import PREVIOUS_ID_TAG
-from synod.metadata.check import check
+from synod.metadata.maintenance.check import check
+from synod.metadata.runs.attempts.rollback import PREVIOUS_ID_TAG
 from synod.metadata.storage import artifact_root
 from synod.metadata.tracking.spooling import spool
 from synod.metadata.tracking.spooling.records import Input

@@ -1,0 +1,1 @@
+"""The top-level functions of `synod`, and the objects that they return."""

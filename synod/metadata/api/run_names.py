@@ -1,0 +1,136 @@
+"""Finds the run or the files that a command or reading call names. Unlike `lookup`, it knows the names of runs."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Any, Final
+
+from replica.client import AsyncStore
+from synod.metadata.assets.references import reject_bare_name
+from synod.metadata.model import (
+    ACTIVE_FILTER,
+    DELETED_FILTER,
+    EXPERIMENT,
+    SERIAL_BITS,
+    AnyObject,
+    Artifact,
+    Execution,
+    Ref,
+    asset_name_of,
+)
+from synod.metadata.model.arguments import as_text
+from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.query.filters import quote_text
+from synod.metadata.sync import Metadata
+from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
+
+NAMESAKES_SHOWN: Final = 5
+
+
+def find_run(metadata: Metadata, ref: str | Ref, experiment: str | None = None, *, at: int | None = None) -> Execution:
+    """Return the run that `Metadata.lookup` finds, or else the one with this name.
+
+    With ``experiment``, text is always a name in that experiment.
+
+    Raises:
+        NotFound: there is no such run.
+        InvalidValue: several runs have the name, or the reference is to another kind of object.
+    """
+    if not isinstance(ref, str):
+        found = metadata.get(ref, at=at)
+    elif experiment is None:
+        try:
+            found = find_object(metadata, ref, at=at, prefer_run=True)
+        except NotFound:
+            if (namesake := _experiment(metadata, ref, at)) is None or namesake.name != ref:
+                raise
+            error = NotFound(f"{ref!r} is an experiment, not a run")
+            error.advice = "name one of its runs"
+            raise error from None
+    else:
+        named = _by_name(metadata, ref, as_text("the name of an experiment", experiment), at)
+        if named is None:
+            raise NotFound(f"no run is called {ref!r} in an experiment {experiment!r}")
+        found = named
+    if not isinstance(found, Execution):
+        raise InvalidValue(f"{found.label} is not a run{_producer_hint(metadata, found, at)}")
+    return found
+
+
+def _producer_hint(metadata: Metadata, found: AnyObject, at: int | None) -> str:
+    producers = [edge.source for edge in metadata.edges(found, at=at) if edge.kind == "output"]
+    return f"; it is an output of the run {producers[0]}" if producers else ""
+
+
+def find_object(metadata: Metadata, text: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
+    """Like `Metadata.lookup`, but text that means nothing else may be the name of a run."""
+    try:
+        found = metadata.lookup(text, at=at)
+    except NotFound:
+        named = _by_name(metadata, text, None, at)
+        if named is None:
+            reject_bare_name(text, _experiment(metadata, text, at))
+            raise
+        return named
+    if prefer_run and not isinstance(found, Execution):  # a model is often named like its run
+        return _by_name(metadata, text, None, at) or found
+    return found
+
+
+def _experiment(metadata: Metadata, name: str, at: int | None) -> AnyObject | None:
+    try:
+        return metadata.lookup(f"{EXPERIMENT}:{name}", at=at)
+    except (NotFound, InvalidValue):  # the latter if the name is too long
+        return None
+
+
+def hides_run(metadata: Metadata, text: str, found: AnyObject, *, at: int | None = None) -> bool:
+    """Return True if text led to the latest version of a model or data set, and a run has that name too."""
+    if not (isinstance(found, Artifact) and found.version and text == asset_name_of(found)):
+        return False
+    source = f"name = {quote_text(text)} AND {ACTIVE_FILTER}"
+    return bool(metadata.find(None, source, kind="execution", limit=1, at=at))
+
+
+def _by_name(metadata: Metadata, name: str, experiment: str | None, at: int | None) -> AnyObject | None:
+    """Return the only run with a name. Deleted runs count only if there is no other."""
+    condition = f"name = {quote_text(name)}"
+    if experiment is not None:
+        condition += f" AND context = {quote_text(experiment)}"
+    for state in (ACTIVE_FILTER, DELETED_FILTER):
+        source = f"{condition} AND {state}"
+        found = metadata.find(None, source, kind="execution", order_by="-created", limit=NAMESAKES_SHOWN, at=at)
+        if len(found) > 1:
+            numbers = ", ".join(f"'#{run.id % (1 << SERIAL_BITS)}'" for run in found)
+            raise InvalidValue(f"several runs are called {name!r}; name one by its number (newest first: {numbers})")
+        if found:
+            return found[0]
+    return None
+
+
+def find_files(
+    metadata: Metadata, ref: str | Ref, name: str | None, storage_options: Mapping[str, Any] | None
+) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
+    """Return the files that the arguments of `download` refer to, and options that reach them. Raises `NotFound`."""
+    revision = metadata.revision()
+    if not isinstance(ref, str):
+        found = metadata.get(ref, at=revision)
+    elif name is None:
+        found = metadata.lookup(ref, at=revision)
+    else:
+        found = find_object(metadata, ref, at=revision, prefer_run=True)
+    if isinstance(found, Artifact) and name is not None:
+        raise InvalidValue(
+            f"{found.label} is downloaded whole; a name chooses among the files of a run. "
+            f"To download into a directory, pass target={str(name)!r} (--to {shlex.quote(str(name))})"
+        )
+
+    async def select(store: AsyncStore) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
+        inner = metadata._inner(store)
+        root, options = await inner.backend.db.artifact_root.locate(None, storage_options)
+        selector = TreeSelector(inner, revision, root, options)
+        files = selector.of_artifact(found) if isinstance(found, Artifact) else selector.of_run(found, name)
+        return await files, options
+
+    return metadata.store.call(select)
