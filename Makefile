@@ -61,7 +61,7 @@ bench: $(VENV)/.stamp-demo ## five Paxos variants in containers, on a shaped net
 # Every test module is in one area.
 AREAS := protocols store network deploy metadata tracking console datasets bench project
 packages = $(wildcard $(foreach name,$(1),tests/unit/$(name) tests/integration/$(name)))
-TRACKING := $(addprefix tests/unit/metadata/,attempts scores tracking)
+TRACKING := $(addprefix tests/unit/metadata/,runs tracking)
 TESTS_protocols := $(call packages,consensus driver simulation verification) tests/simulation
 TESTS_store := $(call packages,backup kv node peering storage) tests/formats tests/store_simulation
 TESTS_network := $(call packages,client gateways rpc transport wire)
@@ -70,13 +70,13 @@ TESTS_metadata := $(filter-out $(TRACKING),$(patsubst %/__init__.py,%,$(wildcard
 	$(wildcard tests/unit/metadata/test_*.py) tests/counts
 TESTS_tracking := $(TRACKING) $(call packages,integrations) tests/integration/metadata tests/model tests/laws
 TESTS_console := $(call packages,console)
-TESTS_datasets := $(call packages,datasets)
+TESTS_datasets := $(call packages,datasets filestore)
 TESTS_bench := $(call packages,bench)
 TESTS_project := $(call packages,cli files replica system text) tests/golden tests/last_release tests/repository
 
 TESTS_quick := $(addprefix tests/unit/,consensus driver kv node peering gateways transport storage/log/test_log.py \
 	$(addprefix metadata/,objects/test_objects.py assets/test_assets.py assets/test_promotions.py \
-	lifecycle/test_runs.py query/test_metrics.py query/test_queries.py)) \
+	runs/lifecycle/test_runs.py query/test_metrics.py query/test_queries.py)) \
 	tests/golden tests/repository/test_promises.py tests/repository/test_documentation.py
 
 # The tests that need only Python and loopback. The marker `heavy` divides them; an area has both kinds.

@@ -29,7 +29,7 @@ from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL, BASE_VALUE_BYTES_MAX
 from replica.kv.footprints import BatchFootprints
 from replica.kv.layout import CorruptState
-from replica.kv.objects import ObjectMachine, Part
+from replica.kv.objects import BatchPart, ObjectMachine
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.kv.operations import KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, AnyOperation, AnyResult
 from replica.peering.learners import Learners
@@ -360,7 +360,7 @@ class Engine:
         payload = pack_payload(0, operations, system=system, principal=principal)
         self.loop.propose_payload(payload, count, done, traced=traced)
 
-    def propose_part(self, part: Part, done: ResultCallback) -> None:
+    def propose_part(self, part: BatchPart, done: ResultCallback) -> None:
         """Like `propose_detached`, for one per-key part of a batch."""
         self.loop.propose_payload(part.payload, part.count, done, Footprint(*part.touched))
 

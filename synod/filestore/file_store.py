@@ -1,4 +1,4 @@
-"""Verified, atomic copying of local files and external manifests to their storage location."""
+"""Verified, atomic copying of local files to their storage location."""
 
 from __future__ import annotations
 
@@ -9,12 +9,9 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from replica.files.atomic_files import AtomicFile
-from replica.files.scratch_files import scratch_file
-from synod.datasets.content.manifest import Manifest
-from synod.filestore.digests import ProgressMeter, digest_file, for_each, matches, metered
+from synod.filestore.digests import ProgressMeter, for_each, matches, metered
 from synod.filestore.errors import Changed, ContentError, NoData, WriteFailed
 from synod.filestore.files import File
-from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.remote import put_file, remove_file
 from synod.filestore.sources import Source, is_web
 
@@ -159,15 +156,3 @@ def set_executable(path: str | os.PathLike[str], *, executable: bool) -> None:
         mode = os.stat(path).st_mode & 0o777
         if bool(mode & 0o100) != executable:
             os.chmod(path, mode | (mode & 0o444) >> 2 if executable else mode & 0o666)
-
-
-def store_manifest(manifest: Manifest, directory: Source) -> Manifest:
-    """Write a manifest into a directory under its digest, and return the stub that refers to it."""
-    with scratch_file() as scratch:
-        scratch.write(content := manifest.compressed())
-        scratch.flush()
-        origin = Source(scratch.name)
-        name = f"{RESERVED_PREFIX}manifest-{hashlib.sha256(content).hexdigest()}.json.gz"
-        file = digest_file(origin, name, content_defined=False)
-        store_file(origin, directory.child(name), file, ProgressMeter(None, 0), owned=not is_web(directory.uri))
-    return Manifest(layout=manifest.layout, format=manifest.format, key=manifest.key, external=file)

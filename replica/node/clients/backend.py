@@ -9,7 +9,7 @@ from replica.consensus.interface import Command, Reject
 from replica.driver.inbox import Inbox
 from replica.driver.protocol_driver import ProtocolDriver
 from replica.kv import operations as kv
-from replica.kv.objects import Part, SupportedOperations
+from replica.kv.objects import BatchPart, SupportedOperations
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.node.availability import Availability
 from replica.node.peers.features import FeatureGate
@@ -86,7 +86,7 @@ class Backend(Protocol):
         principal: bytes = b"",
     ) -> None: ...
 
-    def propose_part(self, part: Part, done: Callable[[bytes | Reject], None]) -> None: ...
+    def propose_part(self, part: BatchPart, done: Callable[[bytes | Reject], None]) -> None: ...
 
     def add_lease_ttls(self, results: list[kv.AnyResult]) -> list[kv.AnyResult]: ...
 

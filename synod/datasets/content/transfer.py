@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from replica.text.asset_names import without_version
 from synod.datasets.content.cache import Cache
 from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest
+from synod.datasets.content.publishing.external_manifest import store_manifest
 from synod.datasets.content.reading.download_target import CacheTarget, UserTarget
 from synod.datasets.content.reading.downloader import Downloader
 from synod.datasets.content.reading.fileset import FileSet
@@ -29,7 +30,6 @@ from synod.filestore.errors import ContentError, NoData, UnsafeName, warn_about
 from synod.filestore.file_store import (
     store_file,
     store_files,
-    store_manifest,
     unique_name,
 )
 from synod.filestore.files import combined_digest

@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from replica.files.scratch_files import scratch_file
 from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
+from synod.datasets.content.publishing.external_manifest import store_manifest
 from synod.datasets.content.reading.fileset import manifest_directory
 from synod.filestore.digests import ProgressMeter, digest_file, for_each, matches
 from synod.filestore.errors import Changed, ContentError, NoData, UnsafeName
-from synod.filestore.file_store import store_file, store_manifest
+from synod.filestore.file_store import store_file
 from synod.filestore.files import File, combined_digest
 from synod.filestore.listing import check_name, list_files
 from synod.filestore.sources import Source, file_name

@@ -1,7 +1,7 @@
 """Permanent deletion of objects, with their metric points, tags and names.
 
 One transaction removes the object and its names, and writes a deletion marker. Its points may take more transactions;
-if the process dies, `AsyncMetadata.reap` finds the marker and finishes. `synod.metadata.maintenance.space` decides what may go.
+if the process dies, `AsyncMetadata.reap` finds the marker and finishes. `maintenance.space` decides what may go.
 """
 
 from __future__ import annotations

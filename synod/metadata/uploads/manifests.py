@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from replica.client import KeyValue
 from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
+from synod.datasets.content.publishing.external_manifest import store_manifest
 from synod.filestore.digests import digest_file
 from synod.filestore.errors import Changed, NoData
-from synod.filestore.file_store import store_manifest
 from synod.filestore.files import File, combined_digest
 from synod.filestore.listing import check_name, list_files
 from synod.filestore.sources import Source

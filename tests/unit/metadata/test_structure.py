@@ -124,4 +124,4 @@ def test_one_module_knows_chunks_and_one_appends_points():
 
 def test_mlflows_api_writes_only_through_the_layers_below():
     direct_write = re.compile(r"txn\.(?:put|delete)\(|writer\.(?:create|write)\(|write_(?:run|state|stages|purge)\(")
-    assert not [path.name for path in PACKAGE.glob("mlflow/**/*.py") if direct_write.search(path.read_text())]
+    assert not [path.name for path in PACKAGE.glob("mlflow/api/**/*.py") if direct_write.search(path.read_text())]

@@ -19,6 +19,7 @@ from synod.datasets.content.cache import Cache
 from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.content.publishing.external_manifest import store_manifest
 from synod.datasets.content.reading.block_fetcher import BlockFetcher
 from synod.datasets.content.reading.file_reader import FileReader
 from synod.filestore.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
@@ -34,7 +35,6 @@ from synod.filestore.errors import (
 from synod.filestore.file_store import (
     store_file,
     store_files,
-    store_manifest,
     unique_name,
     write_errors,
 )

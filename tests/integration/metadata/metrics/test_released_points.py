@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from deploy import Cluster
-from synod.client import connect_async
+from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
@@ -20,7 +20,7 @@ OLD_CLIENT = f"""
 import asyncio, json, os, sys
 import replica
 assert replica.__file__.startswith(os.getcwd())
-from synod.client import connect_async
+from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore

@@ -1,4 +1,4 @@
-"""MLflow's stores to import. ``written/`` holds a directory and the dump of a database that MLflow 3.18 wrote."""
+"""MLflow's stores to import. `WRITTEN` holds a directory and the dump of a database that MLflow 3.18 wrote."""
 
 import sqlite3
 import tarfile
@@ -15,7 +15,7 @@ from synod.metadata.traces.store import open_traces
 from synod.metadata.transfer import export
 from tests.support.traces import read_traces as read_whole_traces
 
-WRITTEN = Path(__file__).parent / "written"
+WRITTEN = Path(__file__).parents[2] / "transfer/written"
 FIRST, CHILD, THIRD = (
     "7214109b81e04f5bab2528f649f2f9f8",
     "5acabc0355e24adb8b047c7b43f828b1",
