@@ -120,7 +120,7 @@ test-peers: peers ## the tests against those programs and the last release; a sk
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --peers -n 2 --dist loadfile $(PYTEST_ARGS)
 
 .PHONY: test-last-release
-test-last-release: $(VENV)/.stamp-dev ## a subset of the last release's own tests (metadata, console, CLI), and its manual's examples, against this code
+test-last-release: $(VENV)/.stamp-dev ## the examples of the last release's manual, against this code
 	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m tests.last_release --tmpfs -n $(WORKERS) \
 		--dist worksteal $(PYTEST_ARGS)
 

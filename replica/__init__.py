@@ -9,7 +9,7 @@ import sys
 
 from replica.user_directories import UserDirectoryFinder
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.12.0.dev0"
 
 if sys.flags.optimize:
     from replica import unoptimized

@@ -1,7 +1,7 @@
 """List the public surface: names, signatures, commands, flags, routes, metrics, and fields of files and messages.
 
-``python scripts/public.py FILE`` writes the listing of this version. ``tests/repository/test_promises.py`` checks each
-later version against the released listings. Public means: exported by a package's ``__init__``, imported or run in the
+``python scripts/public.py FILE`` writes the listing of this version. ``tests/repository/test_promises.py`` checks the
+code against the last release's listing. Public means: exported by a package and documented, imported or run in the
 manual, a command, an entry point, a console route, a metric, or a field of a gRPC contract or a configuration file.
 """
 
@@ -100,6 +100,17 @@ def names() -> Listing:
     return found
 
 
+def documented(exported: Listing, manual: Iterable[str]) -> Listing:
+    """Keep those of each package's names that a page shows as code, or lists in a generated reference."""
+    text = "\n".join(manual)
+    generated = set(re.findall(r"<!-- generate: api ([\w.]+)", text))
+    shown = set(re.findall(r"\w+", " ".join(re.findall(r"```.*?```|`[^`\n]+`", text, re.DOTALL))))
+    return {
+        package: {name: each for name, each in members.items() if package in generated or name in shown}
+        for package, members in exported.items()
+    }
+
+
 def commands(command: click.Command, path: str = "synod") -> Listing:
     """List the options and arguments of each command."""
     context = click.Context(command)
@@ -140,9 +151,9 @@ def contracts() -> Listing:
 
 
 def pages() -> list[str]:
-    """Return the text of every Markdown page."""
-    found = [*ROOT.glob("*.md"), *ROOT.glob("[!.]*/**/*.md")]  # does not descend into the environments
-    return [path.read_text(encoding="utf-8") for path in found]
+    """Return the text of the README and of the manual, without its pages about internals."""
+    found = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    return [path.read_text(encoding="utf-8") for path in found if path.parent.name != "internals"]
 
 
 def documented_imports() -> list[str]:
@@ -263,7 +274,7 @@ def listing(modules: Iterable[str]) -> Listing:
 
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     return {
-        "names": names(),
+        "names": documented(names(), pages()),
         "commands": commands(main),
         "programs": {line: given for module in modules for line, given in program_options(module).items()},
         "files": files(),

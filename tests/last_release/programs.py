@@ -18,10 +18,10 @@ import msgspec
 from click.testing import CliRunner
 
 import synod
-from replica.cli import main as cli
-from replica.console import Settings, create_app
 from replica.metadata.check import check
 from replica.storage.recovery import open_storage
+from synod.cli import main as cli
+from synod.console import Settings, create_app
 from tests.laws.frameworks import TRAINERS
 
 PROGRAMS = {}

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.last_release.__main__ import CHANGES, ROOT
-from tests.last_release.changes import Difference, read_changes
+from tests.last_release.__main__ import ROOT
+from tests.last_release.changes import CHANGES, Difference, read_changes
 from tests.support.releases import PREVIOUS, extract_commit, released_sources
 
 ABSENT = "(absent)"
@@ -57,7 +57,7 @@ def complaints(old, new, stated):
 
 @pytest.mark.heavy
 def test_each_difference_from_the_last_release_has_a_reason(tmp_path):
-    found = complaints(*run_under_both(tmp_path, "programs"), read_changes(CHANGES).differences)
+    found = complaints(*run_under_both(tmp_path, "programs"), read_changes().differences)
     assert not found, "\n".join([f"Correct the code, or the differences in {CHANGES.name}:", *found])
 
 
@@ -71,7 +71,7 @@ def test_an_unexplained_difference_and_an_unused_reason_are_noticed():
 def test_logging_takes_no_more_rounds_or_bytes_than_in_the_last_release(tmp_path):
     old, new = run_under_both(tmp_path, "costs")
     assert all(cost["rounds"] and cost["bytes"] for costs in new.values() for cost in costs.values())
-    added, grown = read_changes(CHANGES).added_costs, []
+    added, grown = read_changes().added_costs, []
     for path, before, now in differences(old, new):
         limit = before + sum(each.amount for each in added if fnmatchcase(path, each.path))
         if now > limit:

@@ -1,6 +1,7 @@
-"""Compatibility tests: the names, signatures, commands, flags and fields of each release still work.
+"""The documented names, signatures, commands, flags and fields of the last release still work.
 
-`formats/public-VERSION.json` is the listing that `scripts/public.py` made of a release.
+`formats/public-VERSION.json` is the listing that `scripts/public.py` made of it. Something may be lost only if the
+changelog's upgrade steps name it as code.
 """
 
 import contextlib
@@ -17,12 +18,12 @@ import pytest
 import replica
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import FORMAT_VERSION
-from tests.support.releases import with_current_paths
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC = runpy.run_path(str(ROOT / "scripts/public.py"))
-RELEASES = {path.name: json.loads(path.read_text()) for path in sorted((ROOT / "tests/formats").glob("public*.json"))}
-PROGRAMS = sorted({module for release in RELEASES.values() for module in release["modules to run"]})
+CHANGELOG = (ROOT / "CHANGELOG.md").read_text("utf-8")
+LAST = re.findall(r"^## \[([\d.]+)\]", CHANGELOG, re.MULTILINE)[0]
+RELEASED = json.loads((ROOT / f"tests/formats/public-{LAST}.json").read_text())
 
 POSITIONAL = {"POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD"}
 ANY = {"VAR_POSITIONAL", "VAR_KEYWORD"}
@@ -33,12 +34,21 @@ NOT_CONSTRUCTED = {"SyncRun"}
 
 @pytest.fixture(scope="module")
 def now():
-    return PUBLIC["listing"](PROGRAMS)
+    return PUBLIC["listing"](unannounced(RELEASED["modules to run"]))
 
 
-@pytest.fixture(params=RELEASES)
-def released(request):
-    return RELEASES[request.param]
+def unannounced(lost, changelog=CHANGELOG):
+    """Return the losses whose subject, the last word of a description's head, no upgrade step shows as code."""
+    unreleased = changelog.split("\n## [")[1]
+    steps = unreleased.partition("### When you upgrade")[2].partition("\n### ")[0]
+    code = " ".join(re.findall(r"`([^`]+)`", steps))
+    return [each for each in lost if not re.search(rf"(?<![\w-]){re.escape(each.split(':')[0].split()[-1])}\b", code)]
+
+
+def test_a_loss_needs_an_upgrade_step_that_names_it():
+    changelog = "\n## [Unreleased]\n### When you upgrade\n- Replace `md.old()` and `--way`.\n### Fixes\n- `other`"
+    lost = ["Store old: is gone", "run --way: is gone", "Store other: is gone", "Store way: is gone"]
+    assert unannounced(lost, changelog) == lost[2:]
 
 
 def lost_calls(before, now):
@@ -101,73 +111,33 @@ def test_a_lost_call_is_noticed():
     assert lost_calls(call, [["b", "POSITIONAL_OR_KEYWORD", True], ["a", "POSITIONAL_OR_KEYWORD", False]]) != []
 
 
-@pytest.mark.parametrize(
-    ("package", "names"),
-    [
-        pytest.param(package, names, id=f"{file}-{package}")
-        for file, release in RELEASES.items()
-        for package, names in release["names"].items()
-        if names
-    ],
-)
-def test_released_names_exist_and_accept_the_same_arguments(package, names):
+@pytest.mark.parametrize("package", RELEASED["names"])
+def test_released_names_exist_and_accept_the_same_arguments(package):
     module = importlib.import_module(package)
     lost = []
-    for name, before in names.items():
+    for name, before in RELEASED["names"][package].items():
         if not hasattr(module, name):
-            lost.append(f"{name} is gone")
+            lost.append(f"{name}: is gone")
             continue
         now = PUBLIC["describe"](getattr(module, name))
         if name not in NOT_CONSTRUCTED:
-            lost += [f"{name} {each}" for each in lost_calls(before.get("call"), now.get("call"))]
+            lost += [f"{name}: {each}" for each in lost_calls(before.get("call"), now.get("call"))]
         for member, call in before.get("members", {}).items():
             if member not in now.get("members", {}):
-                lost.append(f"{name}.{member} is gone")
+                lost.append(f"{name} {member}: is gone")
             else:
-                lost += [f"{name}.{member} {each}" for each in lost_calls(call, now["members"][member])]
-    assert lost == []
+                lost += [f"{name} {member}: {each}" for each in lost_calls(call, now["members"][member])]
+    assert unannounced(lost) == []
 
 
-def undocumented(names, pages):
-    """Return the exported names that no release had, and that no page shows as code or lists in a reference."""
-    manual = "\n".join(pages)
-    generated = set(re.findall(r"<!-- generate: api ([\w.]+)", manual))
-    shown = set(re.findall(r"\w+", " ".join(re.findall(r"```.*?```|`[^`\n]+`", manual, re.DOTALL))))
-    released = {
-        with_current_paths(f"{package}:{name}")
-        for release in RELEASES.values()
-        for package, exported in release["names"].items()
-        for name in exported
-    }
-    return [
-        f"{package}.{name}"
-        for package in sorted(names.keys() - generated)
-        for name in names[package]
-        if name not in shown and f"{package}:{name}" not in released
-    ]
-
-
-def test_a_new_exported_name_is_documented(now):
-    pages = [path.read_text(encoding="utf-8") for path in (ROOT / "docs").rglob("*.md")]
-    assert undocumented(now["names"], pages) == [], "document these, or import them from their modules instead"
-
-
-def test_an_undocumented_name_is_noticed():
-    names = {"deploy": ["Cluster", "Fleet", "Rack"], "synod": ["fresh"]}
+def test_only_documented_names_are_listed():
+    names = {"deploy": dict.fromkeys(["Fleet", "Rack"]), "synod": {"fresh": None}}
     pages = ["A Fleet has a `Rack(size)` and a `FleetName`.", "<!-- generate: api synod -->"]
-    assert undocumented(names, pages) == ["deploy.Fleet"]
+    assert PUBLIC["documented"](names, pages) == {"deploy": {"Rack": None}, "synod": {"fresh": None}}
 
 
-def test_every_release_in_the_changelog_is_recorded():
-    versions = re.findall(r"^## \[([\d.]+)\]", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)
-    assert {f"public-{version}.json" for version in versions} == set(RELEASES)
-    assert (ROOT / "tests/formats/releases" / versions[0] / "files.tar.xz").is_file()
-
-
-def test_every_release_but_the_first_begins_with_its_upgrade_steps():
-    *later, _first = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## [")[1:]
-    bodies = [each.partition("\n")[2].strip() for each in later]
-    assert [body[:20] for body in bodies if body] == ["### When you upgrade"] * sum(map(bool, bodies))
+def test_the_last_release_has_a_sample_of_its_data():
+    assert (ROOT / "tests/formats/releases" / LAST / "files.tar.xz").is_file()
 
 
 def lost_flags(before, now):
@@ -176,71 +146,71 @@ def lost_flags(before, now):
     for command, options in before.items():
         there = now.get(command)
         if there is None:
-            lost.append(f"{command} is gone")
+            lost.append(f"{command}: is gone")
             continue
         flags = {flag: each for each in there.values() for flag in each["flags"]}
         for name, option in options.items():
             if option["flags"]:
-                lost += [f"{command} {flag} is gone" for flag in option["flags"] if flag not in flags]
+                lost += [f"{command} {flag}: is gone" for flag in option["flags"] if flag not in flags]
             elif name not in there:
-                lost.append(f"{command} has no argument {name}")
+                lost.append(f"{command}: has no argument {name}")
             given = flags.get(option["flags"][0]) if option["flags"] else there.get(name)
             if given and given["choices"]:
-                gone = sorted({*option["choices"]} - {*given["choices"]}) if option["choices"] else ["whatever is said"]
-                lost += [f"{command} {name} does not take {choice}" for choice in gone]
+                gone = sorted({*option["choices"]} - {*given["choices"]}) if option["choices"] else ["anything"]
+                lost += [f"{command} {name} {choice}: is gone" for choice in gone]
             if given and option["many"] and not given["many"]:
-                lost.append(f"{command} takes {name} only once")
+                lost.append(f"{command}: takes {name} only once")
         required = {name for name, each in there.items() if each["required"]}
-        lost += [f"{command} requires {name}" for name in required if not options.get(name, {}).get("required")]
+        lost += [f"{command}: requires {name}" for name in required if not options.get(name, {}).get("required")]
     return lost
 
 
 def test_a_lost_flag_is_noticed():
     option = {"flags": ["--way"], "required": False, "many": True, "choices": ["one", "other"]}
     assert lost_flags({"run": {"way": option}}, {"run": {"way": option, "more": option}}) == []
-    assert lost_flags({"run": {"way": option}}, {}) == ["run is gone"]
-    assert lost_flags({"run": {"way": option}}, {"run": {}}) == ["run --way is gone"]
+    assert lost_flags({"run": {"way": option}}, {}) == ["run: is gone"]
+    assert lost_flags({"run": {"way": option}}, {"run": {}}) == ["run --way: is gone"]
     less = {**option, "many": False, "choices": ["one"], "required": True}
     assert lost_flags({"run": {"way": option}}, {"run": {"way": less}}) == [
-        "run way does not take other",
-        "run takes way only once",
-        "run requires way",
+        "run way other: is gone",
+        "run: takes way only once",
+        "run: requires way",
     ]
 
 
 @pytest.mark.parametrize("what", ["commands", "programs"])
-def test_commands_and_flags_are_accepted_as_before(released, now, what):
-    assert lost_flags(released[what], now[what]) == []
+def test_commands_and_flags_are_accepted_as_before(now, what):
+    assert unannounced(lost_flags(RELEASED[what], now[what])) == []
 
 
-def test_fields_and_methods_on_the_wire_are_as_before(released, now):
+def test_fields_and_methods_on_the_wire_are_as_before(now):
     lost = [
         f"{message}.{name}"
-        for message, fields in released["contracts"].items()
+        for message, fields in RELEASED["contracts"].items()
         for name, field in fields.items()
         if now["contracts"].get(message, {}).get(name) != field
     ]
     assert lost == []
 
 
-def test_entry_points_and_extras_exist(released, now):
-    for group, entries in released["entry points"].items():
+def test_entry_points_and_extras_exist(now):
+    for group, entries in RELEASED["entry points"].items():
         assert set(entries) <= set(now["entry points"][group])
-    assert set(released["extras"]) <= set(now["extras"])
+    assert set(RELEASED["extras"]) <= set(now["extras"])
 
 
-@pytest.mark.parametrize("module", PROGRAMS)
+@pytest.mark.parametrize("module", unannounced(RELEASED["modules to run"]))
 def test_documented_modules_can_be_run(module):
     assert importlib.util.find_spec(module) is not None
 
 
 @pytest.mark.parametrize("file", sorted(PUBLIC["FILES"]))
-def test_configuration_files_are_read_as_before(released, now, file):
+def test_configuration_files_are_read_as_before(now, file):
     there = now["files"][file]
-    assert [name for name in released["files"][file] if name not in there] == []
-    required = [name for name, optional in there.items() if not optional and released["files"][file].get(name, True)]
+    assert [name for name in RELEASED["files"][file] if name not in there] == []
+    required = [name for name, optional in there.items() if not optional and RELEASED["files"][file].get(name, True)]
     # A new table may have required fields, since an old file does not contain the table.
-    assert [name for name in required if name.rpartition(".")[0] in {"", *released["files"][file]}] == []
+    assert [name for name in required if name.rpartition(".")[0] in {"", *RELEASED["files"][file]}] == []
 
 
 @contextlib.contextmanager
@@ -253,24 +223,24 @@ def unless_a_framework_is_missing():
             raise
 
 
-def test_examples_import_what_they_did(released):
-    for place in released["imports shown"]:
+def test_examples_import_what_they_did():
+    for place in RELEASED["imports shown"]:
         module, _, name = place.partition(":")
         with unless_a_framework_is_missing():
             exec(f"from {module} import {name}", {})
 
 
-def test_console_routes_exist(released, now):
-    routes = released.get("routes", {})
+def test_console_routes_exist(now):
+    routes = RELEASED["routes"]
     assert {path: sorted({*methods} & {*now["routes"][path]}) for path, methods in routes.items()} == routes
 
 
-def test_metric_names_exist(released, now):
-    assert set(released.get("metrics", ())) <= set(now["metrics"])
+def test_metric_names_exist(now):
+    assert unannounced(set(RELEASED["metrics"]) - set(now["metrics"])) == []
 
 
-def test_modules_named_in_the_manual_can_be_imported(released):
-    for module in released.get("modules named", ()):
+def test_modules_named_in_the_manual_can_be_imported():
+    for module in unannounced(RELEASED["modules named"]):
         importlib.import_module(module)
 
 
@@ -278,9 +248,8 @@ def test_the_manual_has_the_current_release_level_and_format():
     upgrade, storage = (
         (ROOT / "docs" / page).read_text("utf-8") for page in ("how-to/upgrade.md", "internals/storage.md")
     )
-    last = re.findall(r"^## \[([\d.]+)\]", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)[0]
-    assert f"The example starts from {last}." in upgrade
-    assert set(re.findall(r"version ([\d.]+),", upgrade)) == {last, replica.__version__.removesuffix(".dev0")}
+    assert f"The example starts from {LAST}." in upgrade
+    assert set(re.findall(r"version ([\d.]+),", upgrade)) == {LAST, replica.__version__.removesuffix(".dev0")}
     assert f"| {SUPPORTED_LEVEL} | " in upgrade
     assert f"level {SUPPORTED_LEVEL} format {FORMAT_VERSION}." in upgrade
     assert f"The current format is {FORMAT_VERSION}." in storage

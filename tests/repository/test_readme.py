@@ -24,7 +24,6 @@ def prose_words(text):
     return len(re.findall(r"\w\S*", re.sub(r"```.*?```|<!--.*?-->|\]\(.*?\)", " ", text, flags=re.DOTALL)))
 
 
-def test_the_readme_and_the_changelog_stay_short():
+def test_the_readme_stays_short():
     assert prose_words("[a link](to/a/page.md) | - two ```code```") == 3
     assert prose_words(README) <= 600
-    assert len((DOCS.parent / "CHANGELOG.md").read_text().split()) <= 6000

@@ -2,7 +2,6 @@
 
 A part's tests form a ring. The night's shard starts at a point that NIGHT selects, and ends when NIGHTLY_BUDGET_S
 seconds have passed since its first test began. A running test finishes, unless it iterates over `within_budget`.
-The last release's tests load this file too, so it imports nothing from `tests`.
 """
 
 import functools

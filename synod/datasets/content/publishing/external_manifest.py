@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import hashlib
 
+from replica.files.scratch_files import scratch_file
 from synod.datasets.content.manifest import Manifest
 from synod.filestore.digests import ProgressMeter, digest_file
 from synod.filestore.file_store import store_file
-from replica.files.scratch_files import scratch_file
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.sources import Source, is_web
 

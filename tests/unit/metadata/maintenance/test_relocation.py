@@ -8,8 +8,7 @@ import pytest
 from synod.metadata import InvalidValue
 from synod.metadata.tracking.artifacts import files
 from tests.unit.metadata.transfer.backup.conftest import root
-
-from .backup.support import NOTES, content_of, files_in, train
+from tests.unit.metadata.transfer.backup.support import NOTES, content_of, files_in, train
 
 __all__ = ["root"]
 
