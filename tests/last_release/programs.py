@@ -18,7 +18,6 @@ import msgspec
 from click.testing import CliRunner
 
 import synod
-from replica.metadata.check import check
 from replica.storage.recovery import open_storage
 from synod.cli import main as cli
 from synod.console import Settings, create_app
@@ -250,7 +249,7 @@ def describe_store(md):
         labels[each.id] = label
     described = {labels[each.id]: describe_object(md, each, labels) for each in objects}
     aliases = {alias: labels[target] for alias, target in md.aliases().items()}
-    return described | {"aliases": aliases, "faults": md.store.call(check).faults}
+    return described | {"aliases": aliases, "status of the check": command("check")}
 
 
 def describe_object(md, stored, labels):

@@ -17,14 +17,14 @@ ASK = {
     "console/artifacts/scope": {"may_read", "ForeignFileFinder"},
     "console/mlflow/version_files": {"allows_sharing"},
     "metadata/assets/pinned_files": {"is_own_upload", "is_foreign", "may_read_known", "require_inside"},
-    "metadata/backup/creation": {"ForeignFileFinder", "require_inside"},
-    "metadata/backup/placement": {"find_root"},
-    "metadata/backup/restoration": {"require_inside"},
-    "metadata/file_check": {"find_root"},
-    "metadata/space/collector": {"may_delete", "is_in_roots"},
-    "metadata/space/gc": {"owns_store"},
-    "metadata/to_mlflow/allowed_files": {"may_read", "may_read_known", "ForeignFileFinder"},
-    "metadata/to_mlflow/source": {"check_artifact", "check_selection", "require_directory"},
+    "metadata/transfer/backup/creation": {"ForeignFileFinder", "require_inside"},
+    "metadata/transfer/backup/placement": {"find_root"},
+    "metadata/transfer/backup/restoration": {"require_inside"},
+    "metadata/maintenance/file_check": {"find_root"},
+    "metadata/maintenance/space/collector": {"may_delete", "is_in_roots"},
+    "metadata/maintenance/space/gc": {"owns_store"},
+    "metadata/mlflow/exporter/allowed_files": {"may_read", "may_read_known", "ForeignFileFinder"},
+    "metadata/mlflow/exporter/source": {"check_artifact", "check_selection", "require_directory"},
     "metadata/traces/files": {"owns_store"},
     "metadata/uploads/manifests": {"require_inside"},
 }
@@ -36,18 +36,22 @@ EXEMPT = {
         *("metadata/tracking/artifacts/files", "metadata/tracking/artifacts/tree_downloads"),
     },
     "The files go only to the caller, who reads them with its own rights.": {
-        *("cli/md/tracking", "metadata/assets/contents", "metadata/fluent", "metadata/logged_run"),
+        *("cli/md/tracking", "metadata/assets/contents", "metadata/api/fluent", "metadata/api/logged_run"),
         "metadata/tracking/capture/logs",
     },
     "The caller has named the address, and no record has.": {
-        *("complete_backup/visibility", "metadata/backup/repository", "metadata/storage/artifact_root"),
-        *("metadata/tracking/artifacts/file_copies", "metadata/transfer/mlflow/artifacts"),
+        *("complete_backup/visibility", "metadata/transfer/backup/repository", "metadata/storage/artifact_root"),
+        *("metadata/tracking/artifacts/file_copies", "metadata/mlflow/importer/artifacts"),
     },
     "The path follows from the store's key prefix, or comes from `TraceFiles`.": {
-        *("metadata/backup/trace_files", "metadata/space/pinned_copies", "metadata/teams/files"),
+        *(
+            "metadata/transfer/backup/trace_files",
+            "metadata/maintenance/space/pinned_copies",
+            "metadata/maintenance/teams/files",
+        ),
     },
     "It only measures or compares files, and passes on no content.": {
-        *("metadata/backup/occupancy", "metadata/relocation", "metadata/space/usage"),
+        *("metadata/transfer/backup/occupancy", "metadata/maintenance/relocation", "metadata/maintenance/space/usage"),
         *("console/artifacts/pinned", "console/mlflow/version_downloads"),
     },
     "A console serves a path of its root to the caller, within `ArtifactScope` or `DataRoots`.": {
@@ -93,5 +97,5 @@ def test_no_other_module_derives_whose_a_directory_is():
     }
     assert users == {
         *("metadata/storage/file_access", "metadata/storage/file_paths", "metadata/storage/identity"),
-        *("metadata/tracking/artifacts/files", "metadata/teams/files", "console/artifacts/scope"),
+        *("metadata/tracking/artifacts/files", "metadata/maintenance/teams/files", "console/artifacts/scope"),
     }
