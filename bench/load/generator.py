@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from tenacity import AsyncRetrying, stop_after_attempt, wait_fixed
 
 from bench.load.canaries import CANARIES, create_canaries, drive_canary, recording_of
 from bench.load.clients import Client, Credentials, open_client
@@ -300,15 +301,8 @@ def _private_home(scratch: str) -> Iterator[Path]:
 
 async def _open(client: Any) -> None:
     """Connect; a cluster that has just come up may need a moment."""
-    for attempt in range(OPEN_ATTEMPTS):
-        try:
-            await client.open()
-        except Exception:
-            if attempt == OPEN_ATTEMPTS - 1:
-                raise
-            await asyncio.sleep(OPEN_PAUSE_S)
-        else:
-            return
+    retrying = AsyncRetrying(stop=stop_after_attempt(OPEN_ATTEMPTS), wait=wait_fixed(OPEN_PAUSE_S), reraise=True)
+    await retrying(client.open)
 
 
 def _report(progress: Progress, result: bytes = b"") -> None:
