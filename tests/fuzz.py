@@ -39,6 +39,7 @@ from replica.client import connect_async
 from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.registry import find_protocol
 from replica.gateways.etcd import json
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import Channel, RpcError
 from replica.storage.data_directory import read_identity
 from replica.wire import typed as wire
@@ -193,6 +194,8 @@ class Fuzzer:
             epoch=1,
             protocol=self.cluster.layout.protocol,
             admitted=True,
+            supported_feature_level=SUPPORTED_LEVEL,
+            release_feature_level=SUPPORTED_LEVEL,
         )
         sent = [wire.PeerFrame(greeting=handshake).SerializeToString(), *frames]
         if self.random.random() < 0.1:

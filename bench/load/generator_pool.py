@@ -23,6 +23,7 @@ from bench.load.generator import CLOCK_REQUEST, GeneratorResult, GeneratorSpec, 
 from bench.load.measurements import BACKLOG_S, Window
 from bench.suites.config import Load
 from bench.workloads.traces.index import RecordFile
+from replica.last_release import LAST_RELEASE, release_number
 from replica.system.children import python_command
 
 READY_TIMEOUT_S: Final = 120.0
@@ -51,7 +52,13 @@ CLOCK_EXCHANGES: Final = 20
 _PYTHON_ERRORS: Final = ("Traceback (most recent call last)", "No module named")
 """Output which shows that the generator's own code failed, and not the connection to its host."""
 
-MODULE: Final = ("-m", "bench.load.generator")
+_PROGRAM: Final = f"""
+import replica, runpy, sys
+if tuple(map(int, replica.__version__.split(".")[:2])) < {release_number(LAST_RELEASE)}:
+    sys.exit("its Synod is older than {LAST_RELEASE}: upgrade that, or rebuild the image with `synod cluster image`")
+runpy.run_module("bench.load.generator", run_name="__main__", alter_sys=True)
+"""
+"""Runs a generator, unless its image or host has an outdated release, which no line from a generator would show."""
 
 Launcher: TypeAlias = Callable[[GeneratorSpec, Sequence[str], Mapping[str, str]], list[str]]
 """Builds a generator's command line from its spec, the Python arguments and extra environment variables."""
@@ -86,7 +93,7 @@ class GeneratorPool:
     async def __aenter__(self) -> Self:
         for spec in self._specs:
             process = await asyncio.create_subprocess_exec(
-                *self._launch(spec, MODULE, {}),
+                *self._launch(spec, ("-c", _PROGRAM), {}),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,

@@ -90,14 +90,14 @@ class Measurements(msgspec.Struct, kw_only=True):
     leader_probes: int = 0
     waiting_s: float = 0.0
     """The age of the oldest unanswered operation at the end of the measurement interval."""
-    overlapping: int | None = None
-    """Operations that overlap the measurement interval, failed ones included; None from a generator of 0.6.0."""
+    overlapping: int = 0
+    """Operations that overlap the measurement interval, failed ones included."""
     slow_spans: bytes = b""
     """The start and end of each of those that completed after more than `STALL_MARGIN_MS`; see `decode_spans`."""
     failed_spans: bytes = b""
     """The same for those that failed, or whose outcome is unknown."""
     blocks: dict[str, dict[str, list[list[float]]]] = {}
-    """For each of ``histograms``, its counts and its sums in ms by block; empty from a generator of 0.7.0."""
+    """For each of ``histograms``, its counts and its sums in ms by block."""
     completions: dict[str, list[int]] = {}
     """In an open loop, the operations of each kind that ended in each block."""
     unfinished: int | None = None
@@ -375,9 +375,8 @@ def _merge_latencies(parts: list[tuple[str, Measurements]]) -> list[Latencies]:
             origin="intended" if origin == "intended" else "sent",
             hdr=results.encode_histogram(results.merge_histograms(part.histograms[kind][origin] for part in group)),
         )
-        if all(part.blocks for part in group):
-            counts, sums_ms = np.sum([part.blocks[kind][origin] for part in group], axis=0)
-            entry.block_counts, entry.block_sums_ms = counts.astype(int).tolist(), sums_ms.round(3).tolist()
+        counts, sums_ms = np.sum([part.blocks[kind][origin] for part in group], axis=0)
+        entry.block_counts, entry.block_sums_ms = counts.astype(int).tolist(), sums_ms.round(3).tolist()
         if all(part.unfinished is not None for part in group):
             completions = [part.completions.get(kind, [0] * BLOCKS) for name, part in parts if name == region]
             entry.block_completions = np.sum(completions, axis=0).tolist()

@@ -31,7 +31,7 @@ def measure_impacts(
     """
     # A fault that could not be healed has an error too, and its effect counts.
     first_s = min((fault.at_s for fault in faults if fault.kind != "heal"), default=math.inf)
-    if first_s >= measured_s[1] or any(part.overlapping is None for _, part in parts):
+    if first_s >= measured_s[1]:
         return []
     impacts = []
     for region in dict.fromkeys(region for region, _ in parts):
@@ -60,7 +60,7 @@ def _impact(
         time_share = min(1.0, lost_s / clients / (measured_s[1] - measured_s[0]))
     return FaultImpact(
         region=region,
-        operations=sum(part.overlapping or 0 for part in parts),
+        operations=sum(part.overlapping for part in parts),
         delayed=len(delayed),
         failed=len(failed),
         threshold_ms=threshold_ms,

@@ -36,10 +36,8 @@ from deploy.emulation.packet_links import RelayCounters
 from deploy.emulation.topology import Topology, is_topology_file, load_topology, resolve_topology
 from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
-from replica.kv.batches import encode_operations
-from replica.kv.operations import Get
 from replica.system.threads import run_to_completion
-from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
+from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello
 
 SAMPLES: Final = 10
 """Round trips measured per link."""
@@ -260,27 +258,18 @@ def _ordered(pair: Pair) -> Pair:
 
 
 async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list[float]:
-    """Return the latencies in ms of ``samples`` sequential pings. Raises `StreamLost`.
-
-    Earlier releases ignore pings, so a stale read goes along until one is answered. The read alone would not do: a
-    register protocol takes it to a quorum.
-    """
+    """Return the latencies in ms of ``samples`` sequential pings. Raises `StreamLost`."""
     stream: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
-    operations = encode_operations([Get(b"\x01probe")])
     result = []
     try:
         frame = await stream.receive()
         if frame.rejections:
             raise StreamLost(f"{endpoint}: {frame.rejections[0].message}")
-        answers_pings = False
-        for number in range(1, samples + 2):
-            read = Read(id=number, count=1, operations=operations, consistency=Consistency.STALE)
+        for _ in range(samples + 1):
             began = time.monotonic()
-            await stream.send(ClientFrame(ping=True, reads=[] if answers_pings else [read]))
-            while not (frame := await stream.receive()).HasField("pong"):
-                if frame.read_results and not answers_pings:
-                    break
-            answers_pings = frame.HasField("pong")
+            await stream.send(ClientFrame(ping=True))
+            while not (await stream.receive()).HasField("pong"):
+                pass
             result.append(1000 * (time.monotonic() - began))
     finally:
         await stream.close()

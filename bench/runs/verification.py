@@ -95,7 +95,7 @@ async def _verify_history(
         },
     )
     run.verdict = await asyncio.to_thread(check, whole_max=whole_max(plan), loaded=[*loaded, *canaries])
-    caveats = _describe_missing_canaries(plan, target, outputs)
+    caveats = []
     if is_whole and total > WHOLE_MAX and run.verdict.answer == "unknown":
         run.verdict = await asyncio.to_thread(check, loaded=[*loaded, *canaries])
         caveats.append("the checker could not decide the whole history, so only a sample was checked")
@@ -108,15 +108,6 @@ async def _verify_history(
         caveats.append("the run has faults but is too large to check whole, so only a sample was checked")
     run.verdict.caveat = "; ".join(caveats)
     return read_error
-
-
-def _describe_missing_canaries(plan: Plan, target: Target, outputs: list[GeneratorResult]) -> list[str]:
-    """Return a caveat if a region's generator ignored the request for canaries, as one of 0.7.0 or earlier does."""
-    missing = len(plan.regions) - sum(bool(output.canaries.operations) for output in outputs)
-    if not missing or not has_canaries(plan, target):
-        return []
-    where = f" in {missing} of {len(plan.regions)} regions" if len(plan.regions) > 1 else ""
-    return [f"no canaries were recorded{where} (rebuild an old image with `synod cluster image`)"]
 
 
 def _note_cuts(plan: Plan, run: RunResult, outputs: list[GeneratorResult], window: Window) -> None:

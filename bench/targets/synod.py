@@ -200,7 +200,7 @@ class SynodTarget(Target):
         node = dict(shape.node)
         node |= {"durability": shape.durability, "sync_mode": shape.sync_mode, "batch_max": shape.batch_max}
         if not shape.batching:
-            node["batching"] = False  # only then: an image of an earlier release does not know the field
+            node["batching"] = False
         node.setdefault("enable_fault_injection", True)
         return Cluster.create(
             directory / "cluster",

@@ -9,8 +9,9 @@ import click
 
 from deploy.administration import admin
 from deploy.commands.options import ClusterTarget, cli_errors, target_options
-from replica.kv.features import LEVEL_3, SUPPORTED_LEVEL
-from replica.storage.data_directory import COMPATIBLE_FORMAT, is_formatted, read_identity
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.last_release import LAST_RELEASE, LAST_RELEASE_LEVEL
+from replica.storage.data_directory import is_formatted, read_identity
 from replica.storage.errors import StorageError
 from replica.storage.upgrade import Holds, advertised_level, merge_holds, read_holds
 from replica.wire.typed import HoldFeatureLevelReply
@@ -36,7 +37,7 @@ def upgrade() -> None:
 def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None:
     """Keep the feature level from rising, so that upgraded replicas can be downgraded.
 
-    Run it at any time before the last replica is upgraded. The hold spreads to all upgraded members, and survives
+    Run it at any time before the last replica is upgraded. The hold spreads to all members, and survives
     restarts and downgrades. Fails if a member has locked out the previous release, or may have.
     """
     reply = _change(target, data, release=False)
@@ -82,7 +83,7 @@ def _change(target: ClusterTarget, data: Path | None, *, release: bool) -> HoldF
         return _change_directories([data], release=release)
     statuses = target.members().statuses()
     for address, status in sorted(statuses.items(), key=lambda item: (-item[1].epoch, not item[1].ready)):
-        if status.members and status.supported_feature_level >= LEVEL_3:
+        if status.members and status.supported_feature_level >= LAST_RELEASE_LEVEL:
             return admin.hold_feature_level(address, release=release, access=target.credentials())
     if not target.endpoints:
         cluster = target.cluster()
@@ -90,7 +91,8 @@ def _change(target: ClusterTarget, data: Path | None, *, release: bool) -> HoldF
         if formatted := list(filter(is_formatted, paths)):
             return _change_directories(formatted, release=release)
     raise click.ClickException(
-        "no upgraded member answers; nothing was changed: run this with --data on the host of a replica"
+        f"no member of {LAST_RELEASE} or later answers; nothing was changed: "
+        "run this with --data on the host of a replica"
     )
 
 
@@ -103,8 +105,6 @@ def _change_directories(paths: Sequence[Path], *, release: bool) -> HoldFeatureL
         identities = [read_identity(path) for path in paths]  # again: a lockout may have come first
     except (StorageError, OSError) as error:
         raise click.ClickException(f"{error}; the change is not stored there") from None
-    if not release and any(identity.format < COMPATIBLE_FORMAT for identity in identities):
-        click.echo("Warning: the data is of a release before the previous one, to which no downgrade leads", err=True)
     return HoldFeatureLevelReply(
         level=max(held),
         stored=[identity.replica for identity in identities],

@@ -169,7 +169,6 @@ def _synod_command(folder: Path, layout: ClusterLayout, replica: ReplicaLayout) 
     config = _config(folder, replica)
     certificates = folder.resolve() / CERTIFICATES if layout.tls else None
     config.write_text(render(layout, replica, data=home / "data", certificates=certificates), encoding="utf-8")
-    # Every release has this path, and PYTHONPATH may select an earlier one.
     command = python_command("-m", "synod.cli", "serve", "--config", str(config))
     if not replica.formatted:
         command.append("--join" if replica.joining else "--bootstrap")

@@ -211,7 +211,7 @@ groups:
         expr: max by (job) (synod_health{job="synod", check="pins"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: Old clients get another version than current ones for a protected alias or stage.
+          summary: A protected alias or stage differs from its pin.
           description: The log of the last backup names it, with the commands that correct it.
       - alert: SynodComparisonFailed
         expr: max by (job) (synod_health{job="synod", check="comparison"}) > 0

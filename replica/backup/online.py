@@ -30,7 +30,7 @@ from replica.kv.export import Entry
 from replica.node.persistence.export import new_header, paginate
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, write_pages
 
-from .streams import BackupStream, BackupStreams, StreamDenied, StreamUnsupported
+from .streams import BackupStream, BackupStreams, StreamDenied
 from .summary import BackupBase, BackupSummary, Destination, write_entries
 
 STATUS_TIMEOUT_S: Final = 10.0
@@ -78,14 +78,12 @@ def take_backup(
         try:
             stream = _open_at_source(streams, store, members, confirmed, base)
             stream = stream or _open_streams(streams, members, confirmed)
-        except (StreamUnsupported, StreamDenied) as error:
+        except StreamDenied as error:
             if confirmed is None:
                 raise BackupError(
-                    f"{error}. Without a quorum it needs an administrator, and a replica later than 0.3.0: "
-                    "otherwise stop the replica, and use --data"
+                    f"{error}. Without a quorum it needs an administrator: otherwise stop the replica, and use --data"
                 ) from None
-            reason = "only an administrator may read them" if isinstance(error, StreamDenied) else ""
-            return _read_as_client(destination, store, revision, keys_only=reason)
+            return _read_as_client(destination, store, revision, keys_only="only an administrator may read them")
         header = stream.header
         if not revision:
             if base is not None and stream.incremental:

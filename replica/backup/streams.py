@@ -24,10 +24,6 @@ RECORD_TIMEOUT_S: Final = 10.0
 _decode_page = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
-class StreamUnsupported(BackupError):
-    """The replica runs a release without `Admin.Backup`."""
-
-
 class StreamDenied(BackupError):
     """The client is not an administrator."""
 
@@ -75,7 +71,7 @@ class BackupStreams:
         return BackupStream(header, pages(), parts[0].source, parts[0].incremental)
 
     def notify(self, endpoint: str, method: str, request: bytes) -> None:
-        """Report on a backup to a replica. If that fails, as on an earlier release, it keeps the last report."""
+        """Report on a backup to a replica. If that fails, it keeps the last report."""
         with suppress(BackupError):
             list(self._call(endpoint, method, request, RECORD_TIMEOUT_S))
 
@@ -91,7 +87,7 @@ class BackupStreams:
             while (response := run(receive())) is not None:
                 yield response
         except RpcError as error:
-            kinds = {Status.UNIMPLEMENTED: StreamUnsupported, Status.PERMISSION_DENIED: StreamDenied}
-            raise kinds.get(error.status, BackupError)(f"{endpoint}: {error.details()}; no backup was made") from None
+            kind = StreamDenied if error.status is Status.PERMISSION_DENIED else BackupError
+            raise kind(f"{endpoint}: {error.details()}; no backup was made") from None
         except (StreamLost, TimeoutError) as error:
             raise BackupError(f"{str(error) or f'{endpoint}: timed out'}; no backup was made") from None

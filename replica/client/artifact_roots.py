@@ -32,10 +32,7 @@ async def read_root(store: AsyncStore, prefix: str) -> RootRecord:
     if not store._view.revision:
         await store.read(Get(prefix.encode()))
     request = wire.GetArtifactRootRequest(cluster=store.cluster, prefix=prefix, at_least=store._view.revision)
-    try:
-        encoded = await _admin(store).call("GetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
-    except Unsupported:  # replicas of an earlier release
-        return RootRecord()
+    encoded = await _admin(store).call("GetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
     reply = wire.GetArtifactRootReply.FromString(encoded)
     return RootRecord(reply.root, tuple(reply.consoles))
 
@@ -45,10 +42,7 @@ async def write_root(store: AsyncStore, prefix: str, record: RootRecord) -> None
     request = wire.SetArtifactRootRequest(
         cluster=store.cluster, prefix=prefix, root=record.root, consoles=record.consoles
     )
-    try:
-        await _admin(store).call("SetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
-    except Unsupported as error:
-        raise Unsupported(f"the root was not recorded: upgrade all replicas first ({error.reason})") from None
+    await _admin(store).call("SetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
 
 
 def _admin(store: AsyncStore) -> AdminCaller:

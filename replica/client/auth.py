@@ -63,8 +63,8 @@ class AsyncAuth:
     the others need an administrator. A change holds on every replica when it returns. One that does not apply raises
     `AuthChangeFailed`.
 
-    Under a protocol without a total order, and during an upgrade from release 0.3, all but `whoami` and `file_tokens`
-    raise `Unsupported`; at a replica of that release, all do. The ``own`` methods need feature level 4. Explicit roles,
+    Under a protocol without a total order, and below feature level 3, all but `whoami` and `file_tokens`
+    raise `Unsupported`. The ``own`` methods need feature level 4. Explicit roles,
     `login_oidc`, `logout`, `account`, `describe_details` and `set_strict_leases` need level 5. `block`, `unblock`,
     `remove_roles`, `restore_roles` and `describe_people` need level 6.
     """

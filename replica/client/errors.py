@@ -258,18 +258,10 @@ class ResultForgotten(Indefinite):
 
 E = TypeVar("E", bound=SynodError)
 
-_EARLIER_MESSAGES: Final = (
-    (InvalidArgument, " cannot be parsed", ReasonCode.UNPARSABLE),
-    (InvalidArgument, "under this protocol a request examines at most ", ReasonCode.RANGE_TOO_WIDE),
-    (Unauthenticated, "a token is required, or a user's password or certificate", ReasonCode.ANONYMOUS),
-)
-"""What releases before 0.5, which send no reason code, say instead. This table never grows."""
-
 
 def with_reason_code(error: E, reason_code: int) -> E:
-    """Give ``error`` the reason code that a replica sent. If that is 0, infer it from the replica's message."""
-    inferred = (code for kind, text, code in _EARLIER_MESSAGES if isinstance(error, kind) and text in error.reason)
-    error.reason_code = reason_code or next(inferred, ReasonCode.OTHER)
+    """Give ``error`` the reason code that a replica sent, which is 0 if the failure has none."""
+    error.reason_code = reason_code or ReasonCode.OTHER
     return error
 
 

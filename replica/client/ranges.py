@@ -10,9 +10,10 @@ from typing import Final
 
 import msgspec
 
-from replica.client.errors import InvalidArgument
+from replica.client.errors import InvalidArgument, Unsupported
 from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.operations import BOUND_BYTES_MAX, KeyValue, Range, Ranged, prefix_end
+from replica.last_release import LAST_RELEASE
 
 PAGE_KEYS: Final = 1000
 """Size of the first page. The replica may return fewer keys if values are large."""
@@ -100,6 +101,15 @@ class Paginator:
         return items
 
 
+def require_filtered(operation: Range, items: Sequence[KeyValue]) -> None:
+    """Raise `Unsupported` if a replica has ignored ``changed_since``.
+
+    A welcome does not state the replica's release, and this is the one request that an outdated replica misreads.
+    """
+    if operation.changed_since and any(item.mod_revision <= operation.changed_since for item in items):
+        raise Unsupported(f"the replica ignores changed_since: upgrade it to {LAST_RELEASE} or later")
+
+
 class AsyncRange:
     """Asynchronous iterator over the items of a range, returned by `AsyncStore.range`. Fetches pages on demand.
 
@@ -122,8 +132,7 @@ class AsyncRange:
         while not self._pages.done:
             operation = self._pages.next()
             items = self._pages.take(await self._fetch(operation))
-            if operation.changed_since:  # replicas of earlier releases ignore this filter
-                items = [item for item in items if item.mod_revision > operation.changed_since]
+            require_filtered(operation, items)
             if items:
                 return items
         return ()

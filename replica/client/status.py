@@ -47,7 +47,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_frontier: int = 0
     uptime_s: float = 0.0
     feature_level: int = 0
-    """The cluster's feature level as known to this replica; 0 from a release without feature levels."""
+    """The cluster's feature level as known to this replica."""
     supported_feature_level: int = 0
     """The highest feature level that this replica's release supports."""
     advertised_feature_level: int = 0

@@ -459,7 +459,7 @@ class AsyncStore:
         """Read the nearest replica's state without a quorum round, and return a future for the result.
 
         The result may be stale, but is not older than any revision that this store has seen, its own writes included.
-        On replicas of earlier releases, and under protocols without a total order, the read is linearizable.
+        Under protocols without a total order, the read is linearizable.
         """
         if not isinstance(operation, Get | Range):
             raise InvalidArgument(f"read_nearby takes a Get or a Range, not {type(operation).__name__}")

@@ -237,13 +237,10 @@ class LinkTracker:
 
     # -------------------------------------------------------------------------------------------------------- receiving
 
-    def on_part_received(self, now: float, *, begins_transfer: bool = False) -> bool:
-        """Record that part of a message has come from the peer. Return True if a progress report is due.
-
-        ``begins_transfer`` is for earlier releases, which do not end each transfer with a probe.
-        """
+    def on_part_received(self, now: float) -> bool:
+        """Record that part of a message has come from the peer. Return True if a progress report is due."""
         self.health.contact_at = self.health.received_at = now
-        self._arriving_since = now if begins_transfer else min(self._arriving_since, now)
+        self._arriving_since = min(self._arriving_since, now)
         if now > self._arriving_since + SLOW_S:
             self.health.delayed_at = now
         # Without its own stream this replica cannot reply, so the peer must not count on it.

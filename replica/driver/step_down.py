@@ -87,7 +87,7 @@ class DiskSample(NamedTuple):
 
 
 class PeerReport(msgspec.Struct, frozen=True):
-    """The reply to a probe. Release 0.3 reports only ``voting``, and counts as healthy."""
+    """The reply to a probe."""
 
     voting: bool = True
     sync_s: float = 0.0
@@ -103,7 +103,7 @@ class PeerReport(msgspec.Struct, frozen=True):
     preferred: bool = False
     """By its own configuration, it is in the leader's preferred region."""
     relayed: tuple[tuple[ReplicaId, PeerReport], ...] = ()
-    """The reports of members that the prober does not reach. Releases up to 0.9 relay none."""
+    """The reports of members that the prober does not reach."""
 
 
 class StepDownHost(Protocol):

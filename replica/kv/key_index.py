@@ -8,8 +8,8 @@ reads only the blocks of its interval that have one.
     blocks      block id (8 bytes)  ->  [[key, ...], [revision, ...]]
     directory   block id (8 bytes)  ->  [lower bound, number of keys, [recent revision, ...]]
 
-The recent revisions ascend. The first is a floor, and the others are those of all the block's keys above it. Release
-0.4.0 and earlier ones stored no revisions: their keys have revision 0.
+The recent revisions ascend. The first is a floor, and the others are those of all the block's keys above it. A block
+that was first written by release 0.4.0 or earlier may have no revisions: its keys have revision 0.
 
 Where blocks begin depends on the order of the writes that a replica has seen, and is invisible from outside.
 """

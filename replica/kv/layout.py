@@ -41,7 +41,7 @@ INDEX_DIRECTORY: Final = "index_directory"
 DELETED_BLOCKS: Final = "index_deleted_blocks"
 DELETED_DIRECTORY: Final = "index_deleted_directory"
 INDEX_LOG: Final = "index_log"
-"""Written only by release 0.4.0 and earlier ones."""
+"""Left by release 0.4.0 or earlier, and emptied when the index is rebuilt."""
 
 TABLES: Final = (HISTORY, CHANGES, SESSIONS, LEASES, LEASED, META)
 """The tables that a snapshot must contain."""

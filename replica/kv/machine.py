@@ -227,12 +227,8 @@ class StateMachine:
 
     def checkpoint_steps(self) -> Steps[None]:
         """Do most of the work of the next `checkpoint` in advance. Commands may be applied in between."""
-        if self.history.feature_level == BASE_LEVEL:
-            yield from self.history.garbage.finish_batch()
         yield from self.sessions.save_steps()
         yield from self.history.flush_steps()
-        if self.history.feature_level == BASE_LEVEL:
-            yield from self.history.garbage.finish_batch()  # one may have begun meanwhile
 
     def checkpoint(self) -> None:
         """Atomically commit everything applied so far, so that it survives the process."""
@@ -248,8 +244,6 @@ class StateMachine:
         """Bring the store's open transaction up to ``applied``, without ending it."""
         assert not self.applying, "a checkpoint must fall between two positions"
         history = self.history
-        if history.feature_level == BASE_LEVEL:
-            finish(history.garbage.finish_batch())  # an older release could not continue from the middle of a batch
         history.flush()
         history.index.save(history.revision)
         self.sessions.save()

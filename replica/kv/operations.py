@@ -157,7 +157,7 @@ class Range(Operation, frozen=True, gc=False, tag=3):
     """Read a range of keys in order. ``limit`` 0 means no limit; a truncated result has ``more`` set.
 
     System keys are skipped unless ``first`` is one. ``changed_since`` selects the keys written after that revision, and
-    is fast if the revision is recent. A replica of an earlier release ignores it.
+    is fast if the revision is recent.
     """
 
     first: Bound
@@ -391,7 +391,7 @@ class GrantLease(LeaseOperationBase, frozen=True, gc=False, tag=11):
     ttl_ms: Milliseconds
     lease: Number = 0
     key_bound: bool = False
-    """The lease also ends when its last key leaves it. Below feature level 7 this is ignored, as by 0.7.0."""
+    """The lease also ends when its last key leaves it. Below feature level 7 this is ignored."""
 
 
 class KeepAlive(LeaseOperationBase, frozen=True, gc=False, tag=12):
@@ -1003,7 +1003,7 @@ class Identity(Result, frozen=True, gc=False, tag=32):
     token: str = ""
     """The name of the caller's token; empty for a password, a certificate or a login token."""
     feature_level: int = 0
-    """The level that the answering replica has applied; 0 without a total order, and from releases up to 0.5.0."""
+    """The level that the answering replica has applied; 0 without a total order."""
 
 
 class Account(Result, frozen=True, gc=False, tag=33):
@@ -1107,7 +1107,7 @@ class Failure:
 
 
 class ReasonCode:
-    """Tells apart errors of one code that callers handle differently. Releases before 0.5 send none, which is 0."""
+    """Tells apart errors of one code that callers handle differently."""
 
     OTHER: Final = 1
     UNPARSABLE: Final = 2

@@ -4,10 +4,8 @@ The keys at revision R are the live keys that were created up to R, and the dele
 a past revision depends only on what was written in its own interval.
 
 The index is derived data. Each commit of the state records the revision that it is valid for. A state without a
-matching record was written by a release that has no index, or restored from a backup; then the index is built from the
-``history`` table, in steps, before the next command is applied or range is read. Releases up to 0.4.0 have an index
-without revisions, and a log of creations and deletions. Its live keys are adopted as they are. Those releases find this
-index stale, and rebuild theirs. So replicas of any release can exchange snapshots.
+matching record was restored from a backup, or written by a release up to 0.4.0, which had no index or another one. The
+index is then built from the ``history`` table, in steps, before the next command is applied or range is read.
 """
 
 from __future__ import annotations
@@ -41,11 +39,11 @@ _META_KEY: Final = b"index"
 
 
 class _Validity(msgspec.Struct, array_like=True):
-    """The first three fields are those of releases up to 0.4.0, and each release rewrites the whole record."""
+    """The record is positional. Releases up to 0.4.0 stored only the first three fields, which are now unused."""
 
-    legacy_revision: int = -1
-    legacy_since: int = 0
-    legacy_logged: int = 0
+    unused_1: int = -1
+    unused_2: int = 0
+    unused_3: int = 0
     revision: int = -1
     since: int = 0
     deletions: int = 0
@@ -65,7 +63,6 @@ class RangeIndex:
         self._meter = meter
         data = store.get(META, _META_KEY)
         validity = _Validity(revision=0) if data is None else decode_record(_validity, META, _META_KEY, data)
-        self._adopted = validity.legacy_revision == revision
         self.live = KeyIndex(store, meter, live_tables())
         self.deletions = DeletionIndex(store, meter, count=0)
         self.since = revision
@@ -81,7 +78,7 @@ class RangeIndex:
             pass
 
     def _load(self, validity: _Validity, revision: int) -> Steps[None]:
-        if validity.revision == revision or self._adopted:
+        if validity.revision == revision:
             yield from self.live.load()
         # An earlier release that was stopped while it rebuilt the index has left this record, and fewer keys.
         if validity.revision == revision and validity.keys == len(self.live):
@@ -89,10 +86,8 @@ class RangeIndex:
             self.since, self.deletions.count = validity.since, validity.deletions
             self.ready = True
         else:
-            self._stale = [INDEX_LOG, DELETED_BLOCKS, DELETED_DIRECTORY]
-            if not self._adopted:
-                self._stale += [INDEX_BLOCKS, INDEX_DIRECTORY]
-                self.live = KeyIndex(self._store, self._meter, live_tables())
+            self._stale = [INDEX_LOG, DELETED_BLOCKS, DELETED_DIRECTORY, INDEX_BLOCKS, INDEX_DIRECTORY]
+            self.live = KeyIndex(self._store, self._meter, live_tables())
         self._loaded = True
 
     def load(self) -> Steps[None]:
@@ -137,8 +132,6 @@ class RangeIndex:
         while not self.ready:
             if self._stale:
                 self._clear_some()
-            elif self._adopted:
-                self.ready = True
             else:
                 self._index_some()
             yield self._meter.take()

@@ -10,23 +10,16 @@ from typing import Final
 
 from replica.consensus.interface import ProtocolSpec, Put, bounded_key, object_of
 from replica.driver.manifest import META_TABLE
-from replica.kv.export import settings_level
-from replica.kv.features import LEVEL_7
 from replica.kv.history_origin import extra_id_gap, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.restore import restore, restore_objects
 from replica.kv.store import Store
-from replica.storage.data_directory import COMPATIBLE_FORMAT
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
 from replica.storage.snapshots.backup import BackupError, BackupReader
 
 _HASHED_KEY: Final = re.compile(rb"[0-9a-f]{64}#{187}")
 """What `bounded_key` returns for a long key."""
-
-_LEVEL_7_FORMAT: Final = 11
-_DIRECTORY_FORMATS: Final = {3: 9, 4: 10}
-"""By backup format: a release that would misread a backup's rights must refuse the restored directory too."""
 
 
 class VerifiedBackup:
@@ -92,9 +85,6 @@ class Seed:
         self._spec = spec
         self._proposal = ForcedRecovery(cluster, revision_gap) if propose_gap and capabilities.total_order else None
         self.has_state = not capabilities.registers
-        self.format_min = _DIRECTORY_FORMATS.get(header.version, COMPATIBLE_FORMAT)
-        if header.key_bound_leases or settings_level(header.records) >= LEVEL_7:
-            self.format_min = max(self.format_min, _LEVEL_7_FORMAT)
 
     def fill(self, store: Store) -> None:
         """Write the keys into an empty state. Requires `has_state`."""

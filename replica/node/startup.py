@@ -16,10 +16,12 @@ from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.history_origin import REVISION_GAP
+from replica.last_release import LAST_RELEASE_LEVEL
 from replica.storage import errors
 from replica.storage.data_directory import (
-    COMPATIBLE_FORMAT,
+    EMBEDDED_CLUSTER,
     Identity,
+    base_name,
     creating,
     is_formatted,
     read_identity,
@@ -29,6 +31,7 @@ from replica.storage.disk.environment import is_exhausted, is_full
 from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
 from replica.storage.snapshots.backup import BackupError
+from replica.storage.upgrade import advertised_level, lock_out_below
 
 from .config import NodeConfig
 from .config.memory import TIGHT_WAL_BYTES, is_tight
@@ -93,7 +96,6 @@ def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
             manifest=SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None,
             fill=seed.fill if seed is not None and seed.has_state else None,
             records=None if seed is None else seed.log_writes(),
-            format_min=COMPATIBLE_FORMAT if seed is None else seed.format_min,
         )
 
 
@@ -147,10 +149,25 @@ def open_data(config: NodeConfig) -> Storage:
     try:
         if storage.manifest is not None:
             _check_pinned(config, storage.manifest.configuration)
+            _upgrade_embedded(storage, storage.manifest.configuration)
     except BaseException:
         storage.close()
         raise
     return storage
+
+
+def _upgrade_embedded(storage: Storage, configuration: Configuration) -> None:
+    """Raise a local or ``file:`` store to the last release's feature level, unless it is held. Raises `NodeFailure`.
+
+    It has no peers to wait for. It rises no higher, because an environment with the last release may share it.
+    """
+    if base_name(storage.identity.cluster) != EMBEDDED_CLUSTER or len(configuration.members) > 1:
+        return
+    try:
+        if advertised_level(storage.identity) < LAST_RELEASE_LEVEL:
+            lock_out_below(storage.directory, LAST_RELEASE_LEVEL, advertised_level(storage.identity))
+    except (OSError, StorageError) as error:
+        raise NodeFailure(f"{storage.directory.path}: cannot be upgraded: {error}; fix that, and try again") from error
 
 
 def to_node_failure(error: StorageError) -> NodeFailure:

@@ -17,7 +17,7 @@ so an interrupted format is recognised (only ``FORMAT.new`` exists) and can be r
 
 A directory in an earlier format is used as it is. `upgrade_format` raises its version before anything is written that
 an earlier release would overlook: to `COMPATIBLE_FORMAT` when it is opened, and further only when the cluster's upgrade
-is finalized (`replica.storage.upgrade`). The version never falls.
+is finalized (`replica.storage.upgrade`). An embedded store rises to `EMBEDDED_FORMAT`. The version never falls.
 
     format  change
     1       the log is LMDB only
@@ -74,8 +74,8 @@ FORMAT_VERSION: Final = 13
 COMPATIBLE_FORMAT: Final = 6
 """The version of release 0.3.0, which is the earliest that this release can write."""
 
-EMBEDDED_FORMAT: Final = 7
-"""The version of new embedded and local stores. They need nothing of a later one, and release 0.4.0 opens them."""
+EMBEDDED_FORMAT: Final = 13
+"""The version of embedded and local stores, which is the last release's: two environments often share one home."""
 
 EMBEDDED_CLUSTER: Final = "embedded"
 """The cluster name of embedded and local stores."""

@@ -69,20 +69,18 @@ def format_storage(
     manifest: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
     records: Iterator[Write] | None = None,
-    format_min: int = COMPATIBLE_FORMAT,
 ) -> Identity:
     """Format ``path`` for a new replica, and return its identity.
 
     ``manifest`` holds a new cluster's first configuration. It is None for a joining replica, which receives one with a
     snapshot. ``fill`` writes a new cluster's initial state, and must write the same on every replica; if it raises, the
-    directory stays unformatted. ``records`` are the first of the log. ``format_min`` is the earliest format whose
-    releases understand that state.
+    directory stays unformatted. ``records`` are the first of the log.
 
     Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
     # A new cluster has no earlier release to return to. A joining replica follows its cluster, which may have.
     newest = min(EMBEDDED_FORMAT, FORMAT_VERSION) if base_name(cluster) == EMBEDDED_CLUSTER else FORMAT_VERSION
-    identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else max(newest, format_min))
+    identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else newest)
 
     def prepare(directory: DataDirectory) -> None:
         initial = manifest

@@ -12,7 +12,8 @@ from typing import Any, Final, Protocol, TypeAlias
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
-from replica.kv.features import BASE_LEVEL
+from replica.kv.features import BASE_LEVEL, SUPPORTED_LEVEL
+from replica.last_release import describe_outdated_replica
 from replica.peering.handshake import RefusalCode, Refuse
 from replica.storage.rollback import DiskHistory, Start
 
@@ -34,7 +35,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """The level that the replica advertises (`replica.node.peers.features`)."""
     protocols: tuple[str, ...] = ()
     """The names of the installed consensus protocols."""
-    release_feature_level: int = BASE_LEVEL
+    release_feature_level: int = SUPPORTED_LEVEL
     """The highest level that the running release supports."""
     protections: tuple[str, ...] = ()
     """The security settings of the client listener that are set."""
@@ -61,15 +62,15 @@ class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
     feature_level: int = BASE_LEVEL
     """The cluster's, as far as the peer knows."""
     protocols: tuple[str, ...] = ()
-    """The peer's installed protocols; empty from releases that cannot switch."""
+    """The peer's installed protocols."""
     release_feature_level: int = BASE_LEVEL
     founding_options: dict[str, str] = {}
     peer_address: str = ""
-    """Empty from releases up to 0.7.0."""
+    """Empty if the peer does not know its own address."""
 
     @property
     def start(self) -> bytes:
-        """The token of the peer's current start; empty from releases without one."""
+        """The token of the peer's current start; empty if it reports none."""
         return self.past.starts[-1].token if self.past.starts else b""
 
 
@@ -80,6 +81,11 @@ class Accept(msgspec.Struct, frozen=True):
 
 
 Verdict: TypeAlias = Accept | Refuse
+
+
+def check_release(peer: ReplicaId, release_level: int, required: int) -> str:
+    """Return why a peer's release is refused in a cluster that needs the level ``required``; empty if it is not."""
+    return describe_outdated_replica(peer, release_level) or outdated_reason(peer, release_level, required)
 
 
 def outdated_reason(peer: ReplicaId, supported: int, required: int) -> str:
@@ -185,7 +191,7 @@ class SnapshotQuery(msgspec.Struct, frozen=True, kw_only=True):
     """The format of state layer files that the peer can install unconverted; empty for none."""
     supported_feature_level: int = BASE_LEVEL
     protocols: tuple[str, ...] = ()
-    release_feature_level: int = BASE_LEVEL
+    release_feature_level: int = SUPPORTED_LEVEL
     protections: tuple[str, ...] = ()
 
 

@@ -1,6 +1,6 @@
 """The receiving side of the peer transport: validates handshakes and delivers incoming frames to the replica.
 
-A handshake is checked twice: here (version, cluster, recipient, and whether a newer stream exists), then by the
+A handshake is checked twice: here (release, cluster, recipient, and whether a newer stream exists), then by the
 replica's `TransportHost` (membership and the recorded disk). The stream's later frames are attributed to that peer.
 
 Only a peer's newest stream is valid, ordered by incarnation (its count of starts) and connection number. An older one
@@ -51,7 +51,7 @@ from .host import (
     PeerEnteredEpoch,
     PeerHandshake,
     TransportHost,
-    outdated_reason,
+    check_release,
 )
 from .links import report_failure
 from .security import certified, certified_as, replica_name
@@ -78,7 +78,7 @@ class InboundCounters(msgspec.Struct):
 class _Stream:
     """One incoming stream of a peer."""
 
-    __slots__ = ("_inbound", "_task", "_timer", "call", "epoch", "handshake", "noticed_at", "wants_progress")
+    __slots__ = ("_inbound", "_task", "_timer", "call", "epoch", "handshake", "noticed_at")
 
     def __init__(self, inbound: Inbound, call: Call) -> None:
         self._inbound = inbound
@@ -88,8 +88,6 @@ class _Stream:
         self.epoch = 0
         """The epoch of the handshake, or of the last frame that was delivered."""
         self.noticed_at = float("-inf")
-        self.wants_progress = False
-        """False for the releases that do not know `ReadProgress`."""
         self._task: asyncio.Task[None] | None = None
         """Pending work for this stream; reading is paused until it completes."""
         self._timer: asyncio.TimerHandle | None = asyncio.get_running_loop().call_later(
@@ -110,7 +108,7 @@ class _Stream:
     def part(self, *, first: bool) -> None:
         assert self.handshake is not None
         # While reading is paused, bytes only fill a buffer.
-        self._inbound.part(self, self.handshake.replica, first=first, reading=self._task is None or self._task.done())
+        self._inbound.part(self, self.handshake.replica, reading=self._task is None or self._task.done())
 
     def half_closed(self) -> None:
         self.call.end()
@@ -175,13 +173,17 @@ class Inbound:
         timers: FineTimers,
         fault_towards: Callable[[ReplicaId], LinkFault],
         on_handshake: Callable[[ReplicaId], None],
+        on_outdated: Callable[[PeerHandshake, str], None],
         positions: LogPositions,
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
         mutual: bool = False,
         monitor: LinkMonitor | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """With ``mutual``, a peer's certificate must name the replica that it claims to be."""
+        """With ``mutual``, a peer's certificate must name the replica that it claims to be.
+
+        ``on_outdated`` receives each handshake that is refused for its release, with the reason.
+        """
         self.counters = InboundCounters()
         self.identity = identity
         self._host = host
@@ -189,6 +191,7 @@ class Inbound:
         self._timers = timers
         self._fault_towards = fault_towards
         self._on_handshake = on_handshake
+        self._on_outdated = on_outdated
         self._positions = positions
         self._feature_level = feature_level
         self._mutual = mutual
@@ -264,14 +267,12 @@ class Inbound:
             protocol=frame.greeting.protocol,
             admitted=frame.greeting.admitted,
             past=_past(frame.greeting),
-            supported_feature_level=frame.greeting.supported_feature_level or BASE_LEVEL,
-            feature_level=frame.greeting.feature_level or BASE_LEVEL,
+            supported_feature_level=frame.greeting.supported_feature_level,
+            feature_level=frame.greeting.feature_level,
             founding_options=dict(frame.greeting.founding_options),
             peer_address=frame.greeting.peer_address,
             protocols=tuple(frame.greeting.protocols),
-            release_feature_level=max(
-                frame.greeting.release_feature_level, frame.greeting.supported_feature_level, BASE_LEVEL
-            ),
+            release_feature_level=frame.greeting.release_feature_level,
         )
         refusal = (
             validate_handshake(frame.greeting, self.identity)
@@ -291,7 +292,6 @@ class Inbound:
         # The verdict may have taken a while, and a newer stream may have come.
         refusal = self._check_order(handshake)
         if refusal is None:
-            stream.wants_progress = frame.greeting.wants_progress
             self._register(stream, handshake, admitted=verdict.admitted)
         return refusal
 
@@ -333,8 +333,9 @@ class Inbound:
 
     def _check_feature_level(self, handshake: PeerHandshake) -> Refuse | None:
         level = self._feature_level()
-        problem = outdated_reason(handshake.replica, handshake.release_feature_level, level)
-        if not problem and handshake.supported_feature_level < level:
+        if problem := check_release(handshake.replica, handshake.release_feature_level, level):
+            self._on_outdated(handshake, problem)
+        elif handshake.supported_feature_level < level:
             problem = f"replica {handshake.replica} has not advertised feature level {level} yet, and will now"
         return Refuse(RefusalCode.VERSION, problem) if problem else None
 
@@ -396,11 +397,11 @@ class Inbound:
         counters.messages += len(messages)
         return self._host.received(sender, messages)
 
-    def part(self, stream: _Stream, sender: ReplicaId, *, first: bool, reading: bool) -> None:
+    def part(self, stream: _Stream, sender: ReplicaId, *, reading: bool) -> None:
         """Count part of a frame as contact with its sender, and report it if the protocol will get the frame."""
         tracker = self._monitor.tracker(sender)
-        due = tracker.on_part_received(self._clock(), begins_transfer=first and not stream.wants_progress)
-        if due and reading and stream.wants_progress and self._monitor.replicating:
+        due = tracker.on_part_received(self._clock())
+        if due and reading and self._monitor.replicating:
             self._reply_shaped(stream, sender, PeerReply(read_progress=ReadProgress()))
 
     def _messages_of(self, sender: ReplicaId, data: bytes) -> Messages | None:

@@ -160,6 +160,9 @@ class PeerLink:
         """The times of the probes in flight that measure `round_trips`."""
         self._call: Call | None = None
         """The stream, while the link is up."""
+        self._stream: _Stream | None = None
+        self._refused: dict[tuple[str, int], str] = {}
+        """The last of the peer's processes that was refused for its release, with the reason."""
         self._fault = NO_FAULT
         self._pump: DelayPump[_Shaped] | None = None
         self._pacer = Pacer(self.flush, frames_received, asyncio.get_running_loop())
@@ -281,6 +284,13 @@ class PeerLink:
     def received_bytes(self) -> int:
         """The size of the peer's replies on the current stream."""
         return 0 if self._call is None else self._call.link.connection.received_bytes
+
+    def refuse_process(self, disk: str, incarnation: int, problem: str) -> None:
+        """Keep the link down until the peer restarts. Its handshake states its release; its welcome does not."""
+        self._refused = {(disk, incarnation): problem}
+        stream = self._stream
+        if stream is not None and stream.process in self._refused and not stream.over.done():
+            stream.over.set_result(problem)
 
     def reconnect_now(self) -> None:
         """Skip the rest of the backoff, because the peer is known to be up."""
@@ -411,7 +421,7 @@ class PeerLink:
         except (OSError, ValueError) as error:
             self._set_problem(str(error))
             return False
-        stream = _Stream(self)
+        self._stream = stream = _Stream(self)
         accepted = False
         try:
             stream.call = channel.open(_CONNECT, stream)
@@ -427,7 +437,7 @@ class PeerLink:
                 self._host.notified(PeerNotListening(self.peer))
         finally:
             was_up, self.up = self.up, False
-            self._call = None
+            self._call = self._stream = None
             self._drop_queue()
             try:
                 if was_up:
@@ -460,7 +470,7 @@ class PeerLink:
             protocols=identity.protocols,
             release_feature_level=identity.release_feature_level,
             peer_address=identity.peer_address,
-            wants_progress=self._tracker is not None,
+            wants_progress=True,  # a replica of the last release would otherwise report none
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:
@@ -482,7 +492,8 @@ class PeerLink:
             return False
         welcome = reply.welcome
         supported, level = welcome.supported_feature_level or BASE_LEVEL, welcome.feature_level or BASE_LEVEL
-        if problem := outdated_reason(self.peer, supported, self._feature_level()):
+        stream.process = welcome.disk, welcome.incarnation
+        if problem := self._refused.get(stream.process) or outdated_reason(self.peer, supported, self._feature_level()):
             self._set_problem(problem)  # it would misapply what this replica sends
             return False
         self._probes.clear()
@@ -561,7 +572,7 @@ def report_failure(task: asyncio.Task[None]) -> None:
 class _Stream:
     """The engine's callbacks for one outgoing stream."""
 
-    __slots__ = ("_link", "answered", "call", "epoch", "over")
+    __slots__ = ("_link", "answered", "call", "epoch", "over", "process")
 
     def __init__(self, link: PeerLink) -> None:
         loop = asyncio.get_running_loop()
@@ -569,6 +580,8 @@ class _Stream:
         self.call: Call | None = None
         self.epoch = 0
         """The epoch in which the handshake was sent."""
+        self.process: tuple[str, int] | None = None
+        """The disk and the incarnation in the peer's welcome."""
         self.answered: asyncio.Future[bool] = loop.create_future()
         """Whether the handshake was accepted."""
         self.over: asyncio.Future[str] = loop.create_future()

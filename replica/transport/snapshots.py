@@ -20,7 +20,6 @@ import grpc
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
-from replica.kv.features import BASE_LEVEL
 from replica.rpc import RpcError, Status
 from replica.system.threads import run_to_completion
 from replica.wire.typed import PEER, LearnChunk, LearnRequest, SnapshotChunk, SnapshotRequest, peer_stub
@@ -182,10 +181,10 @@ class SnapshotServer:
             frontier=frontier,
             epoch=request.epoch,
             layers=request.layers,
-            supported_feature_level=request.supported_feature_level or BASE_LEVEL,
+            supported_feature_level=request.supported_feature_level,
             protections=tuple(request.protections),
             protocols=tuple(request.protocols),
-            release_feature_level=max(request.release_feature_level, request.supported_feature_level, BASE_LEVEL),
+            release_feature_level=request.release_feature_level,
         )
 
     async def _send(

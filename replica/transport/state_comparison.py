@@ -1,7 +1,7 @@
 """The `Peer.Compare` RPC, by which replicas compare their state to detect divergence.
 
 Each call uses its own connection, and its payload is opaque here. Calls are rare and off the critical path: a peer that
-does not reply, or whose release lacks the RPC, raises `Unanswered`.
+does not reply raises `Unanswered`.
 """
 
 from __future__ import annotations
@@ -71,14 +71,12 @@ async def ask(
     except TimeoutError:
         raise Unanswered(f"replica {peer} did not answer within {timeout_s:g} s") from None
     except RpcError as error:
-        if error.status is Status.UNIMPLEMENTED:
-            raise Unanswered(f"replica {peer} runs a release that cannot compare") from None
         raise Unanswered(f"replica {peer}: {error.details() or error.status.name}") from None
     return reply.answer
 
 
 async def ping(*, peer: ReplicaId, address: str, security: Security, timeout_s: float) -> None:
-    """Raise `Unanswered` unless a peer's process answers. Every release refuses the empty request that this sends."""
+    """Raise `Unanswered` unless a peer's process answers. It refuses the empty request that this sends."""
     try:
         async with asyncio.timeout(timeout_s), open_channel(address, peer, security) as channel:
             await peer_stub(channel).Compare(CompareRequest())

@@ -35,7 +35,7 @@ from .bounds import (
 from .channels import PLAIN, Security, bind, create_server, open_channel
 from .errors import AddressUnavailable, MessageTooLarge, SnapshotInterrupted, Unanswered
 from .faults import NO_FAULT, LinkFault, Randomness
-from .host import CONNECTION_FIRST, CatchUpReceiver, Identity, LogPositions, SnapshotSink, TransportHost
+from .host import CONNECTION_FIRST, CatchUpReceiver, Identity, LogPositions, PeerHandshake, SnapshotSink, TransportHost
 from .inbound import Inbound, InboundCounters
 from .links import LinkCounters, PeerLink
 from .snapshots import SnapshotServer
@@ -124,6 +124,7 @@ class Transport:
             timers=self._timers,
             fault_towards=self._fault_towards,
             on_handshake=self._on_handshake,
+            on_outdated=self._on_outdated,
             positions=self._positions,
             feature_level=feature_level,
             monitor=monitor,
@@ -476,6 +477,11 @@ class Transport:
         link = self._links.get(peer)
         if link is not None:
             link.reconnect_now()
+
+    def _on_outdated(self, handshake: PeerHandshake, problem: str) -> None:
+        link = self._links.get(handshake.replica)
+        if link is not None:
+            link.refuse_process(handshake.disk, handshake.incarnation, problem)
 
     async def _probe(self) -> None:
         while True:

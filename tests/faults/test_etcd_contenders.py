@@ -1,4 +1,4 @@
-"""Locks, elections and fragmented watches under etcd's stock Go client, on processes, also beside release 0.9.0."""
+"""Locks, elections and fragmented watches under etcd's stock Go client, on processes, also beside the last release."""
 
 import asyncio
 from pathlib import Path
@@ -9,9 +9,10 @@ from bench.micro import go
 from deploy import Cluster
 from deploy.administration import admin
 from replica.client import connect
-from replica.kv.features import LEVEL_7, SUPPORTED_LEVEL
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.last_release import LAST_RELEASE_LEVEL
 from tests.support.nodes import eventually
-from tests.support.releases import RELEASE_0_9, released_sources, run_cli
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -33,7 +34,7 @@ def mixed():
 @pytest.fixture
 def cluster(tmp_path, mixed):
     """Replica 1 leads. In a mixed cluster, only replica 3 runs this code."""
-    sources = released_sources(tmp_path / "sources", RELEASE_0_9) if mixed else Path(__file__).parents[2]
+    sources = released_sources(tmp_path / "sources", PREVIOUS) if mixed else Path(__file__).parents[2]
     run_cli(sources, "cluster", "up", "--folder", tmp_path / "cluster", "--base-port", "0", "--fault-injection")
     found = Cluster.open(tmp_path / "cluster")
     try:
@@ -41,7 +42,7 @@ def cluster(tmp_path, mixed):
             found.restart(3)
         if (leader := found.leader(timeout_s=60)) != 1:
             found.transfer_leadership(leader, 1)
-        assert admin.status(found.endpoints[0]).feature_level == (LEVEL_7 if mixed else SUPPORTED_LEVEL)
+        assert admin.status(found.endpoints[0]).feature_level == (LAST_RELEASE_LEVEL if mixed else SUPPORTED_LEVEL)
         yield found
     finally:
         found.down()
@@ -72,7 +73,7 @@ async def queue_a_waiter(run, store, verb):
     return waiting
 
 
-@pytest.mark.parametrize("mixed", [False, True], ids=["alone", "beside 0.9.0"])
+@pytest.mark.parametrize("mixed", [False, True], ids=["alone", "beside the last release"])
 @pytest.mark.parametrize(("verb", "retry"), [("lock", "lock"), ("campaign", "campaign"), ("lock", "mutex")])
 async def test_a_retry_during_a_partition_stays_the_only_holder(cluster, store, run, verb, retry):
     waiting = await queue_a_waiter(run, store, verb)

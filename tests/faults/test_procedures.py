@@ -27,7 +27,7 @@ from synod.cli import main
 from tests.faults.procedures_support import program
 from tests.support.etcd_tools import needs_etcd
 from tests.support.nodes import eventually
-from tests.support.releases import RELEASE_0_8, released_sources, run_cli
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 
 __all__ = ["program"]
 
@@ -113,11 +113,11 @@ def enable_authentication(cluster, monkeypatch):
 
 
 def upgrade(scenario):
-    """Follow docs/how-to/upgrade.md: no replica of 0.8.0 is drained, and none is stopped while it leads."""
+    """Follow docs/how-to/upgrade.md: the leader comes last."""
     cluster = scenario.cluster
     first = scenario.leader()
     for replica in sorted((1, 2, 3), key=lambda each: each == first):
-        with scenario.procedure(f"upgrade {replica} from 0.8.0", counted_apart=True):
+        with scenario.procedure(f"upgrade {replica}", stops=1):
             if replica == scenario.leader():
                 synod("leader", "move")
             cluster.restart(replica)
@@ -127,7 +127,7 @@ def upgrade(scenario):
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS and authentication"])
 def test_the_application_lives_through_every_procedure(program, tmp_path, monkeypatch, secure):
     directory = tmp_path / "cluster"
-    sources = released_sources(tmp_path / "sources", RELEASE_0_8)
+    sources = released_sources(tmp_path / "sources", PREVIOUS)
     run_cli(sources, "cluster", "up", "--folder", directory, "--base-port", "0", *(["--tls"] if secure else []))
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"@{directory}/endpoints")
     cluster = Cluster.open(directory)

@@ -17,7 +17,6 @@ import pytest
 
 from bench.micro import go
 from bench.micro.harness import running_cluster
-from deploy import Cluster
 from deploy.administration import admin
 from deploy.administration.members import Members
 from deploy.security.certificates import CertificateAuthority
@@ -30,7 +29,6 @@ from replica.rpc import Channel
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 from tests.support.nodes import eventually, nodes
-from tests.support.releases import RELEASE_0_9, released_sources, run_cli
 
 from .procedures_support import program  # noqa: F401 - a fixture
 
@@ -228,35 +226,6 @@ async def test_only_calls_in_flight_fail(program, tmp_path, monkeypatch, *, cond
     print(f"{condition.name}, {role}:", dict(Counter(each["error"] for each in failures)))  # noqa: T201
     assert not [each for each in failures if each["began"] > (healed if is_partition else began)]
     assert is_partition or max(Counter(each["client"] for each in failures).values(), default=0) <= 1
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("upgraded", [(), (2,)], ids=["all earlier", "one upgraded"])
-def test_a_newcomer_among_members_of_release_0_9_fails_no_call(program, tmp_path, upgraded):  # noqa: F811
-    async def run_beside_newcomer():
-        configs = cluster.configurations()
-        async with nodes(tmp_path, etcd__enabled=True, cluster=configs[0].cluster) as own:
-            own.members = {each.replica: (each.peer, each.client) for each in configs[0].members}
-            node = await own.join(4, *own.members.pop(3))
-            with go.running_load([program, "-require-leader", "-read-back", "-interval", "100ms"]) as verify:
-                await eventually(lambda: Condition.ISOLATED in node.engine.availability, "a long wait")
-                for _ in range(3):
-                    assert not await asyncio.to_thread(verify, ",".join(cluster.endpoints))
-            assert node._gateway._router._upstreams.current == sum(upgraded)
-
-    directory = tmp_path / "cluster"
-    run_cli(
-        released_sources(tmp_path / "sources", RELEASE_0_9), "cluster", "up", "--folder", directory, "--base-port", "0"
-    )
-    cluster = Cluster.open(directory)
-    try:
-        for replica in upgraded:
-            cluster.restart(replica)
-        cluster.stop(3)
-        asyncio.run(run_beside_newcomer())
-    finally:
-        cluster.down()
 
 
 @pytest.mark.slow

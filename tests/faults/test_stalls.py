@@ -1,4 +1,4 @@
-"""A stall costs etcd's stock Go client no lease and no waiting call, on processes, also beside release 0.10.0."""
+"""A stall costs etcd's stock Go client no lease and no waiting call, on processes, also beside the last release."""
 
 import time
 from contextlib import ExitStack, contextmanager
@@ -8,17 +8,18 @@ import pytest
 
 from bench.micro import go
 from deploy.administration import admin
-from replica.client import Overloaded, connect
+from replica import __version__
+from replica.client import connect
 from replica.kv import operations as kv
 from tests.support.disk_faults import cluster_with_disk_faults
-from tests.support.releases import RELEASE_0_10, released_sources, using_release
+from tests.support.releases import PREVIOUS, released_sources, using_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NODE = {"etcd": {"enabled": True}, "sync_mode": "thread"}
 
 UPGRADED = {"alone": None, "new origin": (3,), "new upstreams": (1, 2)}
-"""The replicas that run this code in a cluster of release 0.10.0. The disk of replica 3 stalls."""
+"""The replicas that run this code in a cluster of the last release. The disk of replica 3 stalls."""
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +35,7 @@ def running(directory, upgraded=None, **node):
     with ExitStack() as stack:
         with ExitStack() as release:
             if upgraded is not None:
-                release.enter_context(using_release(released_sources(directory / "sources", RELEASE_0_10)))
+                release.enter_context(using_release(released_sources(directory / "sources", PREVIOUS)))
             cluster = stack.enter_context(cluster_with_disk_faults(directory / "cluster", node=NODE | node))
         for replica in upgraded or ():
             cluster.restart(replica)
@@ -42,7 +43,7 @@ def running(directory, upgraded=None, **node):
             cluster.transfer_leadership(leader, 1)
         if upgraded is not None:
             statuses = [admin.status(endpoint) for endpoint in cluster.endpoints]
-            assert tuple(each.replica for each in statuses if each.supported_feature_level > 8) == upgraded
+            assert tuple(each.replica for each in statuses if each.version == __version__) == upgraded
         yield cluster
 
 
@@ -86,11 +87,8 @@ def test_calls_in_the_first_second_of_a_stall_write_once(program, tmp_path, mix)
         cluster.hang_disk(3)
         store.put("other", "")
         request("contend - 0")
-        failures = request("wait - 0")
+        assert not request("wait - 0")
         assert store.get("counted").version == 10
-        # Both ends must know how to resume a transaction. Otherwise its outcome is unknown, as in release 0.10.0.
-        assert all("request timed out" in each for each in failures if mix == "new origin")
-        assert len(failures) <= {"alone": 0, "new origin": 20, "new upstreams": 30}[mix]
         wait_until(lambda: forwards(cluster))
         request("contend - 0")
         assert not request("wait - 0")
@@ -99,10 +97,7 @@ def test_calls_in_the_first_second_of_a_stall_write_once(program, tmp_path, mix)
 
 @pytest.mark.parametrize("mix", UPGRADED)
 def test_a_standby_keeps_its_place(program, tmp_path, mix):
-    """Release 0.10.0 takes no login along, so in a mixed cluster that does not expire."""
-    with running(
-        tmp_path, UPGRADED[mix], etcd={"enabled": True, "login_ttl_s": 3 if mix == "alone" else 600}
-    ) as cluster:
+    with running(tmp_path, UPGRADED[mix], etcd={"enabled": True, "login_ttl_s": 3}) as cluster:
         with connect(cluster.endpoints[0], timeout_s=60) as store:
             store.auth.add_user("root", "secret")
             store.auth.grant_role("root", "root")
@@ -121,22 +116,6 @@ def test_a_standby_keeps_its_place(program, tmp_path, mix):
             cluster.hang_disk(3)
             store.put("other", "")
             wait_until(lambda: forwards(cluster))
-            time.sleep(3)  # release 0.10.0 gives its first claim up
             store.delete("chief/holder")
             assert not request("wait - 0")
             assert store.get("chief/7").create_revision == place
-
-
-def test_both_releases_apply_the_earlier_limit_of_a_lease_until_all_are_upgraded(tmp_path):
-    swap = [kv.DeleteRange(b"old/", b"old0"), kv.Put(b"marker", b"", 7)]
-    with running(tmp_path, (1,)) as cluster, connect(",".join(cluster.endpoints), timeout_s=60) as store:
-        store.lease(600, lease=7, keep_alive=False)
-        store.put_many({f"old/{number}": "" for number in range(kv.LEASE_KEYS_MAX)})
-        with pytest.raises(Overloaded, match="0 keys live with lease 7"):
-            store.transaction((), swap)
-        cluster.restart(2)  # it replays the log that release 0.10.0 has written
-        frontier = max(status.applied for status in cluster.wait_ready())
-        assert len({admin.digest(endpoint, frontier, timeout_s=120).digest for endpoint in cluster.endpoints}) == 1
-        cluster.restart(3)
-        wait_until(lambda: store.auth.whoami().feature_level > 8)
-        assert store.transaction((), swap).succeeded

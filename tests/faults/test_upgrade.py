@@ -1,4 +1,4 @@
-"""Rolling upgrade under load, from earlier releases to this checkout.
+"""Rolling upgrade under load, from the last release to this checkout.
 
 Clients of both releases run throughout. No acknowledged write may be lost or duplicated, and the history must be
 linearizable.
@@ -19,11 +19,10 @@ import pytest
 
 from bench.load.increments import audit
 from deploy import Cluster, ClusterError
-from deploy.administration import admin, etcd
-from deploy.commands.top import counters_of
+from deploy.administration import etcd
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
+from replica.storage.data_directory import FORMAT_VERSION
 from synod.metadata import Metadata
 from synod.metadata.maintenance.check import check as check_metadata
 from tests.faults.upgrade_support import WORKERS, assert_linearizable, formats, levels
@@ -31,15 +30,6 @@ from tests.support import metadata_writers
 from tests.support.load import IncrementClient
 from tests.support.nodes import RawSession, RequestRejected, eventually
 from tests.support.releases import (
-    LAST_AT_LEVEL_2,
-    LAST_AT_LEVEL_3,
-    LAST_AT_LEVEL_4,
-    LAST_AT_LEVEL_5,
-    LAST_AT_LEVEL_6,
-    RELEASE_0_8,
-    RELEASE_0_9,
-    RELEASE_0_10,
-    RELEASED,
     environment_of,
     released_sources,
     run_cli,
@@ -48,46 +38,25 @@ from tests.support.releases import (
 from .kill_keyed_support import Load
 from .kill_support import digests_at_one_position
 
-RELEASES = {
-    "first": (RELEASED, 1),
-    "0.3.0": (LAST_AT_LEVEL_2, COMPATIBLE_FORMAT),
-    "0.4.0": (LAST_AT_LEVEL_3, 7),
-    "0.5.0": (LAST_AT_LEVEL_4, 8),
-    "0.6.0": (LAST_AT_LEVEL_5, 9),
-    "0.7.0": (LAST_AT_LEVEL_6, 10),
-    "0.8.0": (RELEASE_0_8, 11),
-    "0.9.0": (RELEASE_0_9, 11),
-    "0.10.0": (RELEASE_0_10, 12),
-}
-"""The commit and the data format of each."""
-
 ACKNOWLEDGED_BETWEEN = 300
 PAUSE_DURING_A_STAGE_S = 0.05
 """A stage brings its own clients. Before and during each restart, the load runs at full speed."""
 
 
-def marks_of(release: str, protocol: str) -> list[pytest.MarkDecorator]:
-    """Every change is tested against the first release and the last, under one protocol. The rest runs nightly."""
-    return [pytest.mark.peers] if protocol == "multipaxos" and release in {"first", list(RELEASES)[-1]} else []
+IN_EVERY_CHANGE = pytest.param("multipaxos", marks=pytest.mark.peers)
 
 
 @pytest.fixture
-def sources(tmp_path: Path, release: str) -> Path:
-    return released_sources(tmp_path / "sources", RELEASES[release][0])
+def sources(tmp_path: Path) -> Path:
+    return released_sources(tmp_path / "sources")
 
 
 @pytest.fixture
-def options() -> tuple[str, ...]:
-    """The protocol's options, as NAME=VALUE."""
-    return ()
-
-
-@pytest.fixture
-def cluster(tmp_path: Path, sources: Path, protocol: str, options: tuple[str, ...]) -> Iterator[Cluster]:
-    """Three replicas of an earlier release, started by that release's CLI."""
+def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
+    """Three replicas of the last release, started by that release's CLI."""
     directory = tmp_path / "cluster"
     up = ["cluster", "up", "--folder", str(directory), "--protocol", protocol, "--base-port", "0"]
-    run_cli(sources, *up, *(f"--option={option}" for option in options))
+    run_cli(sources, *up)
     found = Cluster.open(directory)
     try:
         yield found
@@ -129,19 +98,9 @@ async def upgrade_under_load(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("release", "protocol"),
-    [
-        pytest.param(release, protocol, marks=marks_of(release, protocol))
-        for release in RELEASES
-        for protocol in ("multipaxos", "raft", "fpaxos", "epaxos")
-    ],
-)
+@pytest.mark.parametrize("protocol", [IN_EVERY_CHANGE, "raft", "fpaxos", "epaxos"])
 @pytest.mark.timeout(600)
-def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(
-    cluster: Cluster, sources: Path, release: str
-) -> None:
-    assert formats(cluster) == {RELEASES[release][1]}
+def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(cluster: Cluster, sources: Path) -> None:
     with (
         IncrementClient(cluster, "old", in_flight=8, sources=sources) as old,
         IncrementClient(cluster, "new", in_flight=8) as new,
@@ -165,7 +124,6 @@ def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.7.0"])
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
 @pytest.mark.timeout(600)
 def test_members_change_and_expiring_keys_are_deleted_during_an_upgrade(cluster: Cluster, sources: Path) -> None:
@@ -194,36 +152,12 @@ def test_members_change_and_expiring_keys_are_deleted_during_an_upgrade(cluster:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("protocol", ["wpaxos", "abd"])
+@pytest.mark.parametrize("protocol", ["wpaxos", "abd", "mencius", "craq"])
 @pytest.mark.timeout(600)
-def test_replicas_without_transactions_across_keys_are_upgraded_one_by_one_under_load(
-    cluster: Cluster, release: str
-) -> None:
-    assert formats(cluster) == {RELEASES[release][1]}
+def test_replicas_of_other_protocols_are_upgraded_one_by_one_under_load(cluster: Cluster) -> None:
     load = asyncio.run(upgrade_under_load(cluster))
     assert formats(cluster) == {FORMAT_VERSION}
     assert_linearizable(load)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("release", "protocol", "options"), [("0.6.0", "wankeeper", ("zones=2",))])
-@pytest.mark.timeout(600)
-def test_regions_relay_decisions_only_once_every_replica_is_upgraded(cluster: Cluster) -> None:
-    def relayed() -> float:
-        return sum(counters_of(admin.metrics(each)).get("synod_protocol_relayed", 0) for each in cluster.endpoints)
-
-    async def check_stage(upgraded: int) -> None:
-        if upgraded < len(cluster.endpoints):
-            assert not await asyncio.to_thread(relayed)
-
-    async def write_until_relayed() -> None:
-        async with connect_async(cluster.endpoints[1], timeout_s=60) as store:  # the only member of the second zone
-            while not await asyncio.to_thread(relayed):
-                await store.put("moves here", "value")
-
-    assert_linearizable(asyncio.run(upgrade_under_load(cluster, check_stage)))
-    asyncio.run(write_until_relayed())
 
 
 async def read_natively(endpoint: str, key: bytes) -> bytes | None:
@@ -272,17 +206,10 @@ async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("release", "protocol"),
-    [
-        pytest.param(release, protocol, marks=marks_of(release, protocol))
-        for release in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.10.0")
-        for protocol in ("multipaxos", "raft")
-    ],
-)
+@pytest.mark.parametrize("protocol", [IN_EVERY_CHANGE, "raft"])
 @pytest.mark.timeout(600)
 def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stage(
-    cluster: Cluster, sources: Path, release: str
+    cluster: Cluster, sources: Path
 ) -> None:
     written: set[int] = set()
     (initial_level,) = levels(cluster)
@@ -296,23 +223,8 @@ def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stag
         assert levels(cluster) == {SUPPORTED_LEVEL if upgraded == 3 else initial_level}
 
     with connect(",".join(cluster.endpoints), timeout_s=60) as store:
-        if release == "0.3.0":
-            store.put("md/layout", "2")  # as that release creates it; a new store would lock it out
-            store.put("md/summarised", "")
         metadata_writers.prepare(Metadata(store))
         assert_linearizable(asyncio.run(upgrade_under_load(cluster, exercise)))
         report = store.call(lambda inner: check_metadata(inner, present=written))
     assert not report.count, report.faults
     assert len(set(digests_at_one_position(cluster))) == 1
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("release", "protocol"), [("0.7.0", "multipaxos"), ("0.7.0", "raft")])
-async def test_large_values_pass_between_replicas_with_and_without_progress_reports(cluster: Cluster) -> None:
-    async def write_large(upgraded: int) -> None:
-        async with connect_async(",".join(cluster.endpoints), timeout_s=60) as store:
-            value = bytes([upgraded]) * (2 << 20)
-            await store.put("large", value)
-            assert (await store.get("large")).value == value
-
-    assert_linearizable(await upgrade_under_load(cluster, write_large))

@@ -7,13 +7,13 @@ from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of
 from replica.storage.recovery import open_storage
 from tests.integration.deploy.restore_support import synod
-from tests.support.releases import RELEASE_0_9, released_sources, using_release
+from tests.support.releases import PREVIOUS, released_sources, using_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 def test_an_old_replica_is_compared_with_new_ones_under_either_leader(tmp_path):
-    sources = released_sources(tmp_path, RELEASE_0_9)
+    sources = released_sources(tmp_path, PREVIOUS)
     cluster, verify = Cluster.create(tmp_path / "cluster", base_port=0), f"verify --folder {tmp_path / 'cluster'}"
     try:
         with using_release(sources):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
+
 from deploy import Cluster
 from deploy.administration import admin
 from replica.storage.data_directory import read_identity
@@ -10,6 +13,13 @@ from replica.verification import Verdict, check
 from .kill_keyed_support import Load
 
 WORKERS = 4
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
 
 
 def formats(cluster: Cluster) -> set[int]:

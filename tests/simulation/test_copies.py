@@ -17,7 +17,7 @@ from replica.simulation.invariants.raft import RaftChecker
 from replica.simulation.invariants.registry import CHECKERS, create_checker, default_checker_name
 from replica.simulation.runner import Simulation
 from replica.simulation.survey import Survey
-from tests.support.releases import RELEASE_0_10, released_sources
+from tests.support.releases import PREVIOUS, released_sources
 
 pytestmark = pytest.mark.heavy
 
@@ -138,7 +138,7 @@ def test_the_untracked_invariant_of_a_subclass_stays_listed():
 
 @pytest.mark.parametrize("name", ["multipaxos", "raft"])
 def test_a_copy_of_the_last_releases_protocol_runs_as_a_plug_in(tmp_path, name):
-    package = released_sources(tmp_path / "release", RELEASE_0_10) / "replica/consensus" / name
+    package = released_sources(tmp_path / "release", PREVIOUS) / "replica/consensus" / name
     shutil.copytree(package, tmp_path / "released", ignore=shutil.ignore_patterns("__pycache__"))
     (tmp_path / "mine.py").write_text("import released\n")
     spec = getattr(import_file(tmp_path / "mine.py").released, BUILT_IN[name].partition(":")[2])

@@ -304,7 +304,7 @@ def moved_observer_of_a_vacancy_starts_from_the_present():
     @_override(ObserveRelay)
     def translate(original, relay, response):
         responses = original(relay, response)
-        if relay.needs_resume:
+        if not relay._last.kv.mod_revision:
             relay._last.Clear()
         return responses
 

@@ -20,7 +20,7 @@ from tests.support.etcd_auth import READWRITE
 from . import faults
 from .cluster import eventually, start_cluster
 from .scripted import simulated
-from .sick_members_support import GO_CLIENT, THREADED, Client, is_forwarding, stalled
+from .sick_members_support import THREADED, Client, is_forwarding, stalled
 
 pytestmark = pytest.mark.heavy
 
@@ -258,7 +258,7 @@ async def test_an_upstream_that_is_cut_off_from_the_origin_takes_its_waiter_out_
 @simulated
 async def test_an_origin_that_takes_no_positions_repeats_only_a_lock():
     header = forwarding_client.CallHeader
-    forwarding_client.CallHeader = lambda *fields: header(*fields[:-2])  # as release 0.10.0
+    forwarding_client.CallHeader = lambda *fields: header(*fields[:-2])
     cluster, _, node = await start(replicas=5)
     async with stalled(node):
         client = Client(node, metadata=())
@@ -287,28 +287,6 @@ async def test_a_resumed_waiter_outlives_its_upstream_and_returns():
         await asyncio.sleep(4)
     await client("", "Unlock", key=b"held/7")
     assert (await waiter).header.member_id == node.id
-
-
-@pytest.mark.parametrize("recovers", [False, True])
-@simulated
-async def test_without_a_member_that_resumes_a_write_is_not_repeated(recovers):
-    forwarding_client.RESUME = "/synod.v1.EtcdForwarding/Unknown"
-    cluster, healthy, node = await start()
-    client = Client(node, metadata=(GO_CLIENT,))
-    waiter = asyncio.create_task(client("", "Lock", name=b"held"))
-    async with undetected_stall(cluster, node):
-        transaction = asyncio.create_task(client("", "Txn", success=[PUT, GET]))
-        await asyncio.sleep(2)
-        await healthy("", "Unlock", key=b"held/7")
-        assert (await waiter).key.startswith(b"held/")
-        await asyncio.sleep(0 if recovers else 10)
-    if recovers:
-        assert (await transaction).responses[1].response_range.kvs[0].version == 4
-    else:
-        with pytest.raises(RpcError, match=errors.TIMED_OUT.text):
-            await transaction
-    assert (await healthy("", "Range", key=b"k")).kvs[0].version == 4
-    assert (await healthy("", "Range", key=b"held/", range_end=b"held0")).count == 1
 
 
 @simulated

@@ -21,28 +21,25 @@ from typing import Final
 
 import pytest
 
-from tests.support.marks import first_and_last
+from replica.last_release import LAST_RELEASE
 
 RELEASED: Final = "eaaf47aa85c2e9c438fb01f4c3105fc2491a242e"
-"""The first release. Every later version must be compatible with its programs and data."""
-
-LAST_AT_BASE_LEVEL: Final = "c2e782bc1c3212d5270841b6bb9173f7bc20d6f8"
-"""The last release without feature levels."""
+"""The first release. This and the others before `PREVIOUS` only write data that the current code must open."""
 
 LAST_AT_LEVEL_2: Final = "a0e55ba456eed0b0a9eea3bd6e2f1b9852d1acba"
-"""Release 0.3.0, to which a replica can be downgraded until the feature level rises to 3."""
+"""Release 0.3.0."""
 
 LAST_AT_LEVEL_3: Final = "9af8f9bcb88eef5aad69173659199b89d411dff3"
-"""Release 0.4.0, to which a replica can be downgraded until the feature level rises to 4."""
+"""Release 0.4.0."""
 
 LAST_AT_LEVEL_4: Final = "8570bdd7767cb8770d9dd9ac84b5e2a03e82bee5"
-"""Release 0.5.0, to which a replica can be downgraded until the feature level rises to 5."""
+"""Release 0.5.0."""
 
 LAST_AT_LEVEL_5: Final = "e8d58da24aafb97723f9d45495e45eb8da8475fb"
-"""Release 0.6.0, to which a replica can be downgraded until the feature level rises to 6."""
+"""Release 0.6.0."""
 
 LAST_AT_LEVEL_6: Final = "caea39b914b43e47ca6e0b048bc6033da3576dfa"
-"""Release 0.7.0, which has feature level 6 and data format 10."""
+"""Release 0.7.0."""
 
 RELEASE_0_8: Final = "9cb8ead8ea254a5ffe99e26b9e60eda76a7c38dd"
 """Release 0.8.0, which has feature level 7 and data format 11."""
@@ -58,15 +55,6 @@ RELEASE_0_11: Final = "507b8060e94a962178c6a1dc7f01744b3ad7c396"
 
 PREVIOUS: Final = RELEASE_0_11
 """The last release, whose replicas, clients and documented programs work with the current code."""
-
-with_each_older_client: Final = pytest.mark.parametrize(
-    "release",
-    first_and_last(
-        [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8, RELEASE_0_9, RELEASE_0_10]
-    ),
-    ids=["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"],
-)
-"""Runs a test for each release whose clients can share a metadata store with the current ones."""
 
 CACHE_VARIABLE: Final = "TEST_RELEASE_BYTECODE"
 """Names the directory in which a pytest session keeps the bytecode of releases."""
@@ -115,9 +103,9 @@ def _share_bytecode(sources: Path, cache: Path) -> None:
         link.symlink_to(shared)
 
 
-def released_sources(directory: Path, commit: str = RELEASED) -> Path:
+def released_sources(directory: Path, commit: str = PREVIOUS) -> Path:
     """Extract a release's packages into ``directory``. Skips the test if the commit is missing."""
-    facade = () if commit in {RELEASED, LAST_AT_BASE_LEVEL} else ("synod",)
+    facade = () if commit == RELEASED else ("synod",)
     try:
         extract_commit(directory, commit, "replica", "deploy", "bench", *facade)
     except (OSError, subprocess.CalledProcessError) as error:
@@ -125,6 +113,14 @@ def released_sources(directory: Path, commit: str = RELEASED) -> Path:
     write_entry_points(directory, commit)
     if CACHE_VARIABLE in os.environ:
         _share_bytecode(directory, Path(os.environ[CACHE_VARIABLE], commit))
+    return directory
+
+
+def data_writer_sources(directory: Path, commit: str) -> Path:
+    """Extract an outdated release that states the last one's version, to write old data through a current replica."""
+    package = released_sources(directory, commit) / "replica/__init__.py"
+    package.write_text(f"{package.read_text()}\n__version__ = {LAST_RELEASE!r}\n")
+    package.with_name("__pycache__").unlink(missing_ok=True)
     return directory
 
 
@@ -147,8 +143,14 @@ def using_release(sources: Path) -> Iterator[None]:
         yield
 
 
+def admit_imitations(patch: pytest.MonkeyPatch) -> None:
+    """Make in-process replicas accept peers of any feature level, to test how a level rises."""
+    patch.setattr("replica.last_release.LAST_RELEASE_LEVEL", 0)
+
+
 def imitate_release(patch: pytest.MonkeyPatch, level: int) -> None:
     """Make the in-process replicas that start under ``patch`` negotiate as a release of that feature level."""
+    admit_imitations(patch)
     patch.setattr("replica.node.cluster.links.SUPPORTED_LEVEL", level)
     patch.setattr("replica.node.persistence.replica_storage.advertised_level", lambda _identity: level)
     patch.setattr("replica.node.cluster.upgrade.Upgrader.run", lambda _self: asyncio.sleep(0))

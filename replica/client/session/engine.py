@@ -59,7 +59,7 @@ from replica.client.session.reads import LOCAL, ReadTracker
 from replica.client.session.rejections import PERMANENT, permanent_error, reason_of
 from replica.client.session.writes import WriteTracker
 from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint, nearer_endpoints
-from replica.kv.operations import KEY_BYTES_MAX, Failed, Failure
+from replica.kv.operations import Failed, Failure
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection, ServerFrame
 
 T = TypeVar("T")
@@ -195,7 +195,7 @@ class SessionEngine(Generic[T]):
             client=self._client,
             region=self._region,
             zone=self._zone,
-            long_keys=True,
+            long_keys=True,  # a replica of the last release would otherwise shorten pages
         )
 
     def detached(self, reason: str) -> None:
@@ -405,10 +405,6 @@ class SessionEngine(Generic[T]):
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return
-        # A replica that sends reason codes says itself when an upgrade would help, and so do some earlier releases.
-        lacks_advice = not rejection.reason_code and "upgrade" not in reason
-        if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and lacks_advice:
-            reason += "; if the replica runs an earlier release, finish the upgrade of all replicas for larger limits"
         permanent = permanent_error(rejection, reason) if rejection.definite and code in PERMANENT else None
         if code == Code.OVERLOADED and rejection.definite:
             self._pause(now)

@@ -9,7 +9,7 @@ silent too (`replica.node.cluster.silent_members`). If two replicas say that of 
 client then ignores such reports for a while, or it would move between the two and never try a third.
 
 A replica holds the query until it knows another leader, so an election costs one request for each client and replica.
-Replicas of earlier releases, and ports without ``await_successor``, answer at once and are polled.
+Ports without ``await_successor`` answer at once and are polled.
 """
 
 from __future__ import annotations

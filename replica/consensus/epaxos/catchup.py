@@ -107,10 +107,7 @@ class CatchUp:
         """Record a peer's progress. It can move backwards, so the latest report wins."""
         self._peers[sender] = message.executed
         self._reported_at[sender] = self._state.now
-        if message.proposed is not None:
-            self._proposed[sender] = message.proposed
-        else:
-            self._proposed.pop(sender, None)
+        self._proposed[sender] = message.proposed
 
     # -------------------------------------------------------------------------------------------------------- fetching
 

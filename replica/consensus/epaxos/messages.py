@@ -155,11 +155,11 @@ class Progress(Message, frozen=True, tag=12):
     """The prefix of each space that the sender has executed. There is no reply.
 
     ``proposed`` is the highest number that it has used. Its later proposals have higher numbers and follow all of
-    ``executed``. Earlier releases send None.
+    ``executed``.
     """
 
     executed: Dependencies
-    proposed: int | None = None
+    proposed: int
 
 
 class Fetch(Message, frozen=True, tag=13):
@@ -191,10 +191,7 @@ class FetchReply(Message, frozen=True, tag=14):
 
 
 class PartialValidateReply(Message, frozen=True, tag=15):
-    """A `ValidateReply` that may omit instances that the sender has executed and forgotten.
-
-    It is a separate message so that an earlier release cannot mistake it for a complete reply.
-    """
+    """A `ValidateReply` that may omit instances that the sender has executed and forgotten."""
 
     ballot: Ballot
     space: ReplicaId

@@ -1,7 +1,7 @@
 """One log of Mencius: a MultiPaxos whose votes on a skip also go to the replicas that wait for it.
 
-They then learn the skip without its leader's commit. A vote is an ordinary `Accepted`, which a follower of release
-0.5.0 ignores. Lost votes are not repeated, since the commit follows anyway.
+They then learn the skip without its leader's commit. A vote is an ordinary `Accepted`. Lost votes are not
+repeated, since the commit follows anyway.
 """
 
 from __future__ import annotations

@@ -56,8 +56,6 @@ class Relay(Protocol):
     """A request whose response brings the relay up to date before a planned move."""
     cancellable: ClassVar[bool]
     """The handler may be cancelled at any time. Otherwise it raises `Interrupted` itself."""
-    needs_resume: bool
-    """Release 0.10 would not understand the next attempt."""
 
     def __init__(self, request: Any, /) -> None:
         """``request`` is the handler's argument. As an iterator, it must survive the cancellation of its reader."""
@@ -102,8 +100,6 @@ class Continuation(NamedTuple):
     """Returns the response, and writes nothing."""
     abandon: Callable[[Any, Any, float], None] | None = None
     """Undoes the write of a call that has failed, after a delay in seconds. At most one replica may call it, once."""
-    to_retry: Callable[[Any, Any], Message] | None = None
-    """Returns a request that the store recognises as a retry, for a member of release 0.10, which cannot resume."""
 
 
 class Method(msgspec.Struct, frozen=True):

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from copy import copy
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import Message
@@ -108,7 +107,7 @@ class WaitQueues:
         def abandon(request: Any, position: Queued, delay_s: float) -> None:
             self._spawn(self._leave(request.name, position, delay_s))
 
-        return Continuation(Queued, resume, abandon, _to_retry)
+        return Continuation(Queued, resume, abandon)
 
     def _spawn(self, leave: Coroutine[Any, Any, None]) -> None:
         leaving = asyncio.create_task(leave)
@@ -175,13 +174,6 @@ class WaitQueues:
 
 def _key_of(name: bytes, lease: int) -> bytes:
     return b"%s/%x" % (name, lease)
-
-
-def _to_retry(request: Any, position: Queued) -> Any:
-    """Return the request that adopts the call's key."""
-    retry = copy(request)
-    retry.lease = position.lease
-    return retry
 
 
 def _create_revision(joined: Any) -> int:

@@ -16,7 +16,7 @@ import msgspec
 
 from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ReplicaId
 from replica.consensus.membership import UnsafeChangeError, find_obstacle, plan_change, with_first_candidates
-from replica.kv.features import BASE_LEVEL, LEVEL_7
+from replica.kv.features import LEVEL_7
 from replica.node.cluster.links import PeerLinks
 from replica.node.cluster.peer_reports import exclude_stalled_disks
 from replica.node.config import parse_scalar, split_address
@@ -121,10 +121,7 @@ class ChangePlanner:
         # Checking a switch to the current configuration changes nothing, and a replica out of service refuses it.
         request = msgspec.msgpack.encode(CheckSwitch(engine.driver.configuration))
         try:
-            if engine.features.supported_by(peer) > BASE_LEVEL:
-                await transport.ask(peer, request, timeout_s=timeout_s)
-            else:  # its release may not know that request
-                await transport.ping(peer, timeout_s=timeout_s)
+            await transport.ask(peer, request, timeout_s=timeout_s)
         except (Unanswered, OSError) as error:
             engine.log.info("a member counts as down for the membership change", peer=peer, problem=str(error))
             return False

@@ -2,7 +2,7 @@
 
 A client whose request is rejected at the end of an epoch reconnects at once. If it were answered then, it would be
 rejected again and back off, and so overshoot the pause. Instead its handshake completes as soon as the next epoch
-serves, and names that epoch's protocol and leader. Clients of every release benefit. The same holds for a client whose
+serves, and names that epoch's protocol and leader. The same holds for a client whose
 leader has died: it would be sent back there.
 """
 

@@ -31,7 +31,7 @@ USER_FIELD: Final = "synod-user-principal"
 """Metadata of a forwarded stream: the digest of its client's token, or else its principal in hexadecimal."""
 
 AUTH_ENABLED_FIELD: Final = "synod-auth-enabled"
-"""Metadata of a forwarded stream: 1 or 0, the follower's `AccessControl.enabled`. Releases up to 0.10.0 omit it."""
+"""Metadata of a forwarded stream: 1 or 0, the follower's `AccessControl.enabled`."""
 
 RESPONSE_BYTES_MAX: Final = 16 << 20
 """The largest frame that clients accept."""
@@ -163,7 +163,5 @@ class ForwardedStream:
         if status is Status.OK:
             self._client.end()
         else:  # any status is about this replica's call, so the client may retry
-            if status is Status.UNIMPLEMENTED:
-                details = "it runs an earlier release; upgrade it, or give the client an endpoint for every replica"
             self._client.end(Status.UNAVAILABLE, f"forwarding to replica {self._leader}, the leader, failed: {details}")
         self._on_end()

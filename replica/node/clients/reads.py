@@ -36,7 +36,6 @@ from replica.wire import typed as wire
 
 from .backend import Backend
 from .descriptions import describe_operations
-from .legacy_pages import shorten_pages
 from .local_reads import LocalReads, required_revision
 from .rejections import make_rejection, refusal_of
 from .stream import ClientStream, PendingRead
@@ -115,11 +114,6 @@ class Reads:
                     message = f"the protocol has no reads by {mode} (it has: {', '.join(sorted(offered)) or 'none'})"
                     self.refuse(stream, read.id, wire.Code.UNSUPPORTED, message)
                     continue
-            # At level 3 only `GetSignIn` is unsupported, and only these modes would send it to an earlier release.
-            is_gated = mode in {"log", "quorum"} and self._backend.features.level == LEVEL_3
-            if is_gated and (refusal := self._check_features(read)):
-                self.refuse(stream, read.id, *refusal)
-                continue
             self._admit(stream, read, mode)
 
     def _refuse_unsupported(
@@ -129,7 +123,7 @@ class Reads:
         if read.operations not in REPLICA_QUERIES:
             self.refuse(stream, read.id, code, message, reason_code)
         elif not self._deny(stream, read.id, batches.decode_reads(read.operations)):
-            stream.put_read_result(read.id, self._adapt(stream, read.operations, 1, b""))
+            stream.put_read_result(read.id, self._adapt(stream, read.operations, b""))
             self._touched.add(stream)
             stream.wake()
 
@@ -285,18 +279,18 @@ class Reads:
             if len(self._backend.state.machine.leases) and _describes_leases(pending):
                 decoded = list(batches.decode_results(results, pending.count))
                 results = batches.encode_results(self._backend.add_lease_ttls(decoded))
-            results = self._adapt(pending.stream, pending.operations, pending.count, results)
+            results = self._adapt(pending.stream, pending.operations, results)
             pending.stream.put_read_result(pending.id, results)
             if not pending.stream.gateway:
                 self._metrics.reads_served += 1
             self._touched.add(pending.stream)
 
-    def _adapt(self, stream: ClientStream, operations: bytes, count: int, results: bytes) -> bytes:
-        """Return ``results`` in a form that the client's release handles correctly, or the replica's own answer."""
+    def _adapt(self, stream: ClientStream, operations: bytes, results: bytes) -> bytes:
+        """Return the replica's own answer if the read is one of `REPLICA_QUERIES`, and else ``results``."""
         if operations in REPLICA_QUERIES:
             (query,) = batches.decode_reads(operations)
             return batches.encode_results([self._backend.access.answer(stream.grant, query)])
-        return results if stream.long_keys else shorten_pages(operations, count, results)
+        return results
 
     def _start(self, reads: Sequence[ReadOperation], cost_max: int) -> Job[bytes]:
         return self._backend.slicer.start(self._look_up(reads), partial(describe_operations, reads), cost_max)
@@ -338,7 +332,7 @@ class Reads:
                 self._backend.spawn(self._read_sliced(stream, id_, operations, reads, job, fetch_ttls=fetch_ttls))
                 return
             prepared = job.result
-        stream.put_read_result(id_, self._adapt(stream, operations, count, prepared))
+        stream.put_read_result(id_, self._adapt(stream, operations, prepared))
         if not stream.gateway:  # a gateway counts its callers' reads, and sends others for its read barrier
             self._metrics.reads_served += 1
         self._touched.add(stream)
@@ -362,7 +356,7 @@ class Reads:
                 if stream.ended:
                     return
                 reservation = await self._backend.responses.reserve()
-                results = self._adapt(stream, operations, len(reads), await self._backend.slicer.wait(job))
+                results = self._adapt(stream, operations, await self._backend.slicer.wait(job))
                 reservation.resize(min(len(results), reservation.size))
             if fetch_ttls and self.fetch_lease_ttls is not None:
                 decoded = list(batches.decode_results(results, len(reads)))

@@ -39,6 +39,7 @@ from replica.client.transport.reconnect import nearer_endpoint
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.outcomes import Outcome
+from replica.last_release import describe_outdated_client
 from replica.node.availability import Condition
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
@@ -293,6 +294,8 @@ class Sessions:
                 f"this replica speaks version {wire.WIRE_VERSION} of the client interface, the client speaks "
                 f"version {hello.wire_version}: use a client of the replica's release"
             )
+        if problem := describe_outdated_client(hello.client):
+            return wire.Code.WIRE_VERSION, problem
         if hello.cluster and hello.cluster != self._cluster:
             return wire.Code.WRONG_CLUSTER, (
                 f"this replica belongs to cluster {self._cluster!r}, the client to {hello.cluster!r}; a store that "
@@ -328,7 +331,6 @@ class Sessions:
             self._reject_handshake(stream, *refusal)
             return False
         stream.handshake_done = True
-        stream.long_keys = hello.long_keys
         stream.follower_reads = hello.follower_reads
         stream.location = (hello.region, hello.zone)
         if hello.session and (problem := self._check_session_id(hello.session)):
@@ -414,7 +416,7 @@ class Sessions:
 
 
 def _route_to_nearest(welcome: wire.ServerFrame.Welcome, stream: ClientStream) -> None:
-    """Change a welcome so that a client of any release uses its nearest replica.
+    """Change a welcome so that the client uses its nearest replica.
 
     A client goes to the leader that its welcome names. So only the leader names itself, to the clients that have no
     nearer replica. They then look for its successor as soon as it falls silent.

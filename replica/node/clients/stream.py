@@ -116,7 +116,6 @@ class ClientStream:
         "handshake_done",
         "in_flight",
         "in_flight_operations",
-        "long_keys",
         "watch_bytes",
         "_on_updates_taken",
         "on_wake",
@@ -154,8 +153,6 @@ class ClientStream:
         """Set if authentication failed."""
         self.session_unverified = False
         """The session may turn out to belong to another client."""
-        self.long_keys = False
-        """The client pages correctly through keys of more than 250 bytes."""
         self.location = ("", "")
         """The region and the zone that the client has stated."""
         self.follower_reads = False

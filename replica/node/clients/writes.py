@@ -116,8 +116,8 @@ class Writes:
             self.refuse(stream, batch, *refusal)
             return True
         grant, access = stream.grant, self._backend.access
-        # The state machine has the last word. Tokens without a user are checked here too, because clients of earlier
-        # releases know a denial only as a rejection.
+        # The state machine has the last word. Tokens without a user are checked here too, so that what they may not
+        # write does not enter the log.
         if grant is None or (grant.user and access.replicated) or has_full_access(grant.rights, operations):
             return False
         if reason := access.denial(grant, operations, leases=not access.replicated):

@@ -32,11 +32,7 @@ _MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 class Probe(msgspec.Struct, frozen=True, omit_defaults=True, tag="check switch"):
-    """A request for a `PeerReport`.
-
-    Release 0.3 reads it as a check of a switch to the current configuration. That changes nothing, and its reply says
-    whether the replica votes.
-    """
+    """A request for a `PeerReport`. It shares its tag with `CheckSwitch`, and ``probes_disk`` tells them apart."""
 
     configuration: Configuration
     probes_disk: bool

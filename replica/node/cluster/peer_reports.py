@@ -15,7 +15,6 @@ import msgspec
 from replica.consensus.interface import ReplicaId
 from replica.consensus.membership import quorums_of
 from replica.driver.step_down import SLOW_SHARE, PeerReport
-from replica.kv.features import BASE_LEVEL
 from replica.node.engine import Engine
 from replica.transport import Transport, Unanswered
 
@@ -75,21 +74,15 @@ async def _has_stalled_disk(engine: Engine, transport: Transport, peer: ReplicaI
 
 
 async def _ask_if_serving(engine: Engine, transport: Transport, peer: ReplicaId) -> ReplicaId | None:
-    """Return ``peer`` if it serves, or if it votes and its release reports no more."""
+    """Return ``peer`` if it serves."""
     report = await _fetch_confirmed_report(engine, transport, peer)
-    if report is None or not report.voting:
-        return None
-    omits_serving = not report.incarnation  # both fields came in the same release
-    return peer if report.serving or omits_serving else None
+    return peer if report is not None and report.voting and report.serving else None
 
 
 async def _fetch_report(engine: Engine, transport: Transport, peer: ReplicaId) -> PeerReport | None:
     timeout_s = PROBE_TIMEOUT_S + 2 * engine.link_monitor.health[peer].timeout_s(0.0)
     request = msgspec.msgpack.encode(Probe(engine.driver.configuration, probes_disk=True))
     try:
-        if engine.features.supported_by(peer) <= BASE_LEVEL:  # its release may not know probes
-            await transport.ping(peer, timeout_s=timeout_s)
-            return PeerReport()
         return msgspec.msgpack.decode(await transport.ask(peer, request, timeout_s=timeout_s), type=PeerReport)
     except (Unanswered, OSError, ValueError, msgspec.DecodeError):
         return None

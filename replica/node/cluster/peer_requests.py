@@ -13,7 +13,7 @@ from replica.transport import Unanswered
 class _Kind(msgspec.Struct, frozen=True):
     """The fields that determine a request's type.
 
-    The tag alone does not: a disk probe has that of a switch check, so that release 0.3 answers it.
+    The tag alone does not: a disk probe has that of a switch check.
     """
 
     type: str

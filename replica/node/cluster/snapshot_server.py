@@ -7,7 +7,6 @@ import contextlib
 from typing import Final
 
 from replica.driver.catch_up import CatchUpSender
-from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
 from replica.node.config.shared import missing_protections
 from replica.node.engine import Engine
@@ -19,7 +18,7 @@ from replica.peering.snapshots import Decline, Offer, plan_offer
 from replica.storage.errors import CorruptSnapshot
 from replica.storage.snapshots.transfer import send
 from replica.transport import CatchUpSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
-from replica.transport.host import outdated_reason
+from replica.transport.host import check_release
 
 from .links import PeerLinks
 
@@ -75,7 +74,7 @@ class SnapshotServer:
     def _require_level(self, query: SnapshotQuery) -> None:
         """Raise `SnapshotUnserved` unless the peer advertises the cluster's level."""
         level = self._engine.features.level
-        if problem := outdated_reason(query.replica, query.release_feature_level, level):
+        if problem := check_release(query.replica, query.release_feature_level, level):
             raise SnapshotUnserved(problem)
         if query.supported_feature_level < level:
             raise SnapshotUnserved(f"replica {query.replica} has not advertised feature level {level} yet", busy=True)
@@ -86,8 +85,6 @@ class SnapshotServer:
         missing = missing_protections(self._engine.config.security, query.protections, auth_enabled=auth_enabled)
         if not missing:
             return ""
-        if query.release_feature_level < LEVEL_3:
-            return f"replica {query.replica} runs a release that does not report its security settings: upgrade it"
         return (
             f"replica {query.replica} has weaker security than the cluster: set {', '.join(missing)} there, and "
             "restart it"
@@ -104,9 +101,9 @@ class SnapshotServer:
         if not engine.started or not learners.may_begin(engine.driver, query.replica):
             raise SnapshotUnserved(f"this replica was not asked to make replica {query.replica} a member", busy=True)
         # The advertised level, not the cluster's, which may rise while the newcomer is being added.
-        problem = outdated_reason(query.replica, query.release_feature_level, engine.features.own)
+        problem = check_release(query.replica, query.release_feature_level, engine.features.own)
         protocol = engine.driver.configuration.protocol
-        if query.protocols and protocol not in query.protocols:
+        if not problem and protocol not in query.protocols:
             problem = f"replica {query.replica} lacks the cluster's protocol, {protocol!r}: install it there"
         if problem := problem or self._check_security(query):
             learners.reject(query.replica, problem)

@@ -1,6 +1,6 @@
 """Finalizes a rolling upgrade: spreads the operator's holds, and locks out earlier releases once nothing prevents it.
 
-`replica.node.peers.features` states the rules. Upgraded members exchange their `UpgradeState` outside the consensus
+`replica.node.peers.features` states the rules. Members exchange their `UpgradeState` outside the consensus
 protocol, so this works for every protocol, and puts nothing into the log that the previous release could not apply.
 
 A replica locks out only after a *fresh* exchange with every member: a remembered handshake may be from a canary that
@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import ReplicaId
-from replica.kv.features import LEVEL_2, LEVEL_3, SUPPORTED_LEVEL
+from replica.kv.features import LEVEL_2, SUPPORTED_LEVEL
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.storage.errors import StorageError
@@ -120,13 +120,11 @@ class Upgrader:
 
     async def _spread(self, change: Holds, level: int) -> wire.HoldFeatureLevelReply:
         await self._store(change)
-        # These cannot have begun a round: `handle_request` answers none of them before a new handshake.
-        outdated = {peer for peer in self._peers() if 0 < self._release_of(peer) < LEVEL_3}
         states = await self._exchange(self._peers()) | {self._engine.config.replica: self._state()}
         return wire.HoldFeatureLevelReply(
             level=self._holds.level,
             stored=sorted(states),
-            unreachable=sorted(set(self._peers()) - states.keys() - outdated),
+            unreachable=sorted(set(self._peers()) - states.keys()),
             too_late=sorted(member for member, state in states.items() if 0 < level < state.advertised_level),
         )
 
@@ -141,8 +139,8 @@ class Upgrader:
         return msgspec.msgpack.encode(self._state())
 
     async def _exchange(self, peers: Iterable[ReplicaId]) -> dict[ReplicaId, UpgradeState]:
-        """Exchange states with the upgraded ones of ``peers``, and return the replies."""
-        asked = [peer for peer in peers if self._release_of(peer) >= LEVEL_3]
+        """Exchange states with those of ``peers`` that have sent a handshake, and return the replies."""
+        asked = [peer for peer in peers if self._release_of(peer)]
         return {reply.replica: reply for reply in await asyncio.gather(*map(self._ask, asked)) if reply is not None}
 
     async def _ask(self, peer: ReplicaId) -> UpgradeState | None:
@@ -161,7 +159,7 @@ class Upgrader:
         return reply
 
     async def _adopt(self, peer: ReplicaId, state: UpgradeState) -> None:
-        if self._release_of(peer) < LEVEL_3 or self._links.handshakes[peer].disk != state.disk:
+        if not self._release_of(peer) or self._links.handshakes[peer].disk != state.disk:
             raise Unanswered(f"replica {peer} has sent no handshake from this release and disk")
         await self._store(state.holds)
         self._features.observe(peer, epoch=state.epoch, supported=state.advertised_level, cluster_level=0)

@@ -112,7 +112,7 @@ class FeatureGate:
         if 0 < self.held < level:
             return f"{problem}: the level is held, so upgrade all replicas and run `synod upgrade release`"
         if list(self._members) == [self._replica]:
-            return f"{problem}: an existing local or file: store keeps its level until it is restored from a backup"
+            return f"{problem}: a local or file: store stays at the level of the last release"
         lagging = [
             f"replica {member} " + ("runs an earlier release" if self.supported_by(member) else "has not connected yet")
             for member in self._members

@@ -20,7 +20,7 @@ class InstalledProtocols:
         self.find = cache(find_protocol)
         """Looks a protocol up once: scanning the entry points takes 10 ms, which a switch would add to its pause."""
         self.advertised: dict[ReplicaId, tuple[str, ...]] = {}
-        """The protocols that each peer advertised last. Empty for a release that advertises none."""
+        """The protocols that each peer advertised last."""
 
     @cached_property
     def own(self) -> tuple[str, ...]:
@@ -54,8 +54,6 @@ class InstalledProtocols:
             protocols = self.of(member)
             if protocols is None:
                 problems.append(f"replica {member} has not connected yet, so its protocols are unknown: start it")
-            elif not protocols:
-                problems.append(f"replica {member} runs an earlier release, which cannot switch: upgrade it")
             elif name not in protocols:
                 problems.append(f"replica {member} lacks protocol {name!r}: install it there and restart the replica")
         return "; ".join(problems)

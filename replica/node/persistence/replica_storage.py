@@ -144,7 +144,7 @@ class ReplicaStorage:
         if not isinstance(outcome, Reject):
             revision = decode_results(outcome, 1)[0].revision
             gap = gap_to(recovered.clock_revision, revision, recovered.revision_gap)
-            # An earlier release ignores the extra IDs, and would then number sessions and leases differently.
+            # The extra IDs came with level 8, and a replica of the last release proposes none below it.
             extra_ids = extra_id_gap(revision, gap) if self._engine.features.level >= LEVEL_8 else 0
             self._engine.propose_system([BeginAnew(recovered.cluster, gap, extra_ids)])
 

@@ -66,7 +66,7 @@ async def serve(directory: Path, idle_s: float) -> None:
     )
     configure_standard_logging(config.log)
     logger = make_logger(config.log, cluster=config.cluster, replica=config.replica)
-    # Level 3 adds nothing for a store without peers, and environments with the previous release may share this one.
+    # Opening raises the store to the last release's level. It stays there, since that release may share it.
     replica = Replica(config, logger, finalize_upgrades=False)
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)

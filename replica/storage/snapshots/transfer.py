@@ -6,7 +6,7 @@ A flat snapshot (format 1) is sent as its file. A layered snapshot is sent with 
     4 bytes   length of the snapshot file, big endian
     ...       the snapshot file, then its layer files in the order in which it lists them
 
-For any other peer (an earlier release, or another architecture) it is converted to format 1. A received snapshot is
+For a peer of another architecture it is converted to format 1. A received snapshot is
 verified and synced before it gets its final name.
 """
 

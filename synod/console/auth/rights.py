@@ -11,17 +11,15 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
 from replica.client.auth import SignIns
-from replica.client.errors import Closed, PermissionDenied, Unauthenticated, Unavailable, Unsupported, WrongCluster
+from replica.client.errors import Closed, PermissionDenied, Unauthenticated, Unavailable, WrongCluster
 from replica.client.options import Consistency
 from replica.client.store import is_replaceable
-from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
-from replica.kv.auth.rights import token_rights
-from replica.kv.operations import Range, prefix_end
+from replica.kv.auth.records import FULL_RIGHTS, Rights
+from replica.kv.operations import prefix_end
 from synod.metadata import AsyncMetadata
 from synod.metadata.model.errors import TeamRemoved
 from synod.metadata.storage.database import token_name, user_name
@@ -153,9 +151,9 @@ class Caller:
         first = self._prefix.encode()
         try:
             if self._sign_in:
-                rights, _ = await asyncio.gather(self._read_rights(first), self.confirm_sign_in())
+                rights, _ = await asyncio.gather(self._read_rights(), self.confirm_sign_in())
             else:
-                rights = await self._read_rights(first)
+                rights = await self._read_rights()
         except (Unauthenticated, PermissionDenied):
             self.rights = None
             raise
@@ -168,19 +166,11 @@ class Caller:
             backend.index.lend(backend.db)
         return rights
 
-    async def _read_rights(self, prefix: bytes) -> Rights:
+    async def _read_rights(self) -> Rights:
         metadata = self.metadata
-        store = metadata.store
-        with suppress(Unsupported):
-            identity = await store.auth.whoami()
-            metadata.backend.db.pins.note_identity(identity)
-            if name := user_name(identity):
-                self.name = metadata.actor = metadata.backend.db.user = name
-                metadata.backend.db.token = token_name(identity)
-            return identity.rights
-        # Replicas of release 0.3.0 cannot report rights, so probe the token's keys. They check its role at each write.
-        with suppress(PermissionDenied):
-            await store.read(Range(b"", b"", 1, keys_only=True), consistency="linearizable")
-            return token_rights("of this request", Level.WRITE, [])
-        await store.read(Range(prefix, prefix_end(prefix), 1, keys_only=True), consistency="linearizable")
-        return token_rights("of this request", Level.WRITE, [prefix])
+        identity = await metadata.store.auth.whoami()
+        metadata.backend.db.pins.note_identity(identity)
+        if name := user_name(identity):
+            self.name = metadata.actor = metadata.backend.db.user = name
+            metadata.backend.db.token = token_name(identity)
+        return identity.rights

@@ -101,7 +101,7 @@ class Sessions:
             if session.is_shared:
                 await SignIns(store).remove(session.id)
             if session.owns_login:
-                with suppress(Unsupported):  # with replicas of release 0.5, it can only expire
+                with suppress(Unsupported):  # below feature level 5, it can only expire
                     await store.auth.logout()
 
     def csrf_tokens(self, session: Session) -> list[str]:

@@ -67,9 +67,9 @@ class AliasProtection:
         rule = to_rule(alias, stage, model, models_only=models_only)
         await self._pins.require_maintainer(f"protect {rule.label}")
         identity = await self._db.store.auth.whoami()
+        if identity.required and not self._db.artifact_root.is_cluster:
+            raise Unsupported("protecting aliases needs a cluster: a local store has no maintainers or writers")
         if identity.required and identity.feature_level < LEVEL_5:
-            if not self._db.artifact_root.is_cluster:
-                raise Unsupported("protecting aliases needs a cluster: a local store has no maintainers or writers")
             raise Unsupported(f"protecting aliases needs feature level {LEVEL_5}: upgrade all replicas first")
         if not identity.required and self._db.artifact_root.is_cluster:
             logger.warning("every client counts as a maintainer until `synod auth enable`")

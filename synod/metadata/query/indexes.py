@@ -105,8 +105,7 @@ class IndexSelector:
             found: Pairs = []
             scan = self._db.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
             async for items in scan:
-                page = [item for item in items if item.mod_revision > since]  # older replicas return all keys
-                found += zip(*parse_numbers(first, page), strict=True)
+                found += zip(*parse_numbers(first, items), strict=True)
             return found
 
         return await self.cache.get(self._db.cache("owner of indexes", object), first, revision, changes, pages)

@@ -29,7 +29,7 @@ from replica.client.errors import (
     Unavailable,
     Unsupported,
 )
-from replica.client.ranges import FEW_KEYS, PAGE_KEYS
+from replica.client.ranges import FEW_KEYS, PAGE_KEYS, require_filtered
 from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import (
     Add,
@@ -366,6 +366,7 @@ class Database:
         while True:
             operation = Range(left, right, page, reverse, keys_only, revision=revision, changed_since=changed_since)
             (found,) = await self.fetch_pages([operation])
+            require_filtered(operation, found.items)
             if items := list(found.items):
                 yield items
             if not found.more or not items:

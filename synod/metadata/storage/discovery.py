@@ -113,14 +113,10 @@ class _SkipScan:
 
 async def find_prefixes(store: AsyncStore, *, within: bytes = b"") -> list[str]:
     """Return the sorted key prefixes of the metadata stores that the client may read, or of those ``within`` one."""
-    detector, scan, intervals = PrefixDetector(), _SkipScan(store), [(b"", b"")]
-    if within:
-        intervals = [(within, prefix_end(within))]
-    else:
-        with suppress(Unsupported):
-            intervals = (await store.auth.whoami()).rights.readable.intervals
+    detector, scan = PrefixDetector(), _SkipScan(store)
+    intervals = [(within, prefix_end(within))] if within else (await store.auth.whoami()).rights.readable.intervals
     for first, last in intervals:
-        with suppress(Unsupported, PermissionDenied):  # no total order; replicas of 0.3.0 do not report rights
+        with suppress(Unsupported, PermissionDenied):  # no total order, or ``within`` is not the client's to read
             async for key in scan.keys(first, last):
                 detector.add(key)
     return [prefix for prefix in detector.prefixes if await scan.has_layout(prefix.encode())]

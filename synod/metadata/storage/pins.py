@@ -23,7 +23,6 @@ from msgspec.structs import replace
 
 from replica.client import AsyncStore, KeyValue
 from replica.client.auth import LEVEL_5
-from replica.client.errors import Unsupported
 from replica.kv.operations import Identity, WhoAmI, prefix_end
 from synod.metadata.model import (
     ACTIVE_STAGES,
@@ -150,11 +149,10 @@ class PinReader:
 
     async def _read_identity(self, revision: int) -> None:
         store = self._db.store
-        with suppress(Unsupported):  # replicas of release 0.3
-            identity = cast("Identity", await store.read(WhoAmI(), consistency="stale"))
-            self.note_identity(identity)
-            if not self._is_readable and identity.feature_level and identity.revision < revision:
-                self.note_identity(await store.auth.whoami())  # the level may have risen since
+        identity = cast("Identity", await store.read(WhoAmI(), consistency="stale"))
+        self.note_identity(identity)
+        if not self._is_readable and identity.feature_level and identity.revision < revision:
+            self.note_identity(await store.auth.whoami())  # the level may have risen since
 
     async def is_maintainer(self) -> bool:
         """Return True if the replicas let this client change the protected keys."""

@@ -9,8 +9,7 @@ import httpx
 import pytest
 
 from replica.access.passwords import password_token
-from replica.client import Unsupported, connect_async
-from replica.kv import operations as kv
+from replica.client import connect_async
 from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import FILE_TYPE
@@ -113,18 +112,6 @@ async def test_in_a_shared_root_knowing_a_directory_gives_no_access(site):
         assert (await client.get(f"{FILES}/{earlier}", headers=authorization(ROOT))).text == "content"
         for token in (ANN, ROOT):
             assert (await client.get(f"{FILES}/{await upload_to_new_run(client, token)}")).text == "content"
-
-
-async def test_rights_are_probed_at_replicas_that_cannot_report_them(site, monkeypatch):
-    class Unknown(kv.Operation, frozen=True, tag=127):
-        """What `WhoAmI` is to release 0.3.0."""
-
-    monkeypatch.setattr("replica.client.auth.kv", SimpleNamespace(WhoAmI=Unknown, ReasonCode=kv.ReasonCode))
-    await upload_to_new_run(site.ann, ANN)
-    listings = [await site.ann.get(FILES, headers=authorization(token)) for token in (ROOT, ANN, BOB)]
-    assert [listing.status_code for listing in listings] == [200, 403, 403]
-    with pytest.raises(Unsupported, match="upgrade all replicas"):
-        await site.admin.auth.whoami()
 
 
 async def test_one_visitors_wrong_passwords_lock_no_other_out(site):

@@ -20,7 +20,7 @@ from tests.integration.access.protected_team import ADMIN, GOOD, OTHER, Member, 
 from tests.support.file_site import read_tree
 from tests.support.mlflow import mlflow_python, run_script
 from tests.support.mlflow_routes import FILES, NATIVE
-from tests.support.releases import LAST_AT_LEVEL_4, imitate_release, released_sources, run_cli
+from tests.support.releases import imitate_release
 from tests.support.s3 import BUCKET, s3_server
 from tests.unit.metadata.mlflow.importer.mlflow_sources import MORE, database
 
@@ -275,19 +275,6 @@ def test_backups_have_the_pinned_bytes_whatever_a_writer_has_recorded(tmp_path):
         report = elsewhere.restore(tmp_path / "store", artifacts=moved)
         assert "*@production is protected in the source" in " ".join(report.imported.conflicts)
         assert download(md) == download(elsewhere) == GOOD
-
-
-@pytest.mark.peers
-def test_the_last_release_cannot_move_what_current_clients_get(protected, tmp_path):
-    (release := tmp_path / "release").mkdir()
-    sources = released_sources(release, LAST_AT_LEVEL_4)
-    assert "no faults" in run_cli(sources, "md", "check")
-    run_cli(sources, "md", "alias", ALIAS, "2")
-    run_cli(sources, "md", "stage", "net@2", "Production", "--archive-others")
-    checked = protected.reader.cli("md check")
-    assert (checked.exit_code, checked.output.count("clients of 0.5.0 get net@2, and current ones net@1")) == (1, 2)
-    run_cli(sources, "md", "purge", "net@1")
-    protected.expect(GOOD)
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import pytest
 from replica.client import Unsupported, connect
 from synod.metadata import Metadata, Protected
 from tests.integration.access.protected_team import GOOD, OTHER
-from tests.support.releases import LAST_AT_LEVEL_5, released_sources, run_cli
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
@@ -113,9 +113,9 @@ def test_freezing_has_its_own_name_and_a_forgotten_alias_is_pointed_out(protecte
 
 
 @pytest.mark.peers
-def test_release_0_6_keeps_a_rule_for_models_and_shares_its_copies(team, tmp_path, monkeypatch):
+def test_the_last_release_keeps_a_rule_for_models_and_shares_its_copies(team, tmp_path, monkeypatch):
     (release := tmp_path / "release").mkdir()
-    sources = released_sources(release, LAST_AT_LEVEL_5)
+    sources = released_sources(release, PREVIOUS)
     team.maintainer.md.protect("live", models_only=True)
     rules = team.reader.md.protection().rules
     monkeypatch.setenv("SYNOD_TOKEN", team.maintainer.token)

@@ -9,8 +9,7 @@ import msgspec
 import pytest
 
 from replica.access.passwords import hash_token
-from replica.client import InvalidArgument, Unsupported, connect_async
-from replica.client.auth import SignIns
+from replica.client import InvalidArgument, connect_async
 from synod.console import Settings, create_app
 from synod.console.auth.key_file import KeyFile
 from synod.console.auth.sessions import SHARED_LIFETIME_S, Sessions
@@ -172,12 +171,10 @@ async def test_below_its_feature_level_a_session_stays_with_its_console(site, ca
     await post_form(site.first, "/sign-in", PASSWORD)
     assert [(await client.get("/t/vision/runs")).status_code for client in (site.first, site.second)] == [200, 401]
     assert "holds only at this console" in caplog.text
-    with pytest.raises(Unsupported):
-        await SignIns(site.admin).has("any", "log")
 
 
 @pytest.mark.parametrize("site", [4], indirect=True, ids=["level 4"])
-async def test_sessions_work_during_an_upgrade_from_release_0_5(site):
+async def test_sessions_work_at_feature_level_4(site):
     await post_form(site.first, "/sign-in", PASSWORD)
     copy = copy_cookie(site.first)
     content = KeyFile(str(site.keys)).decrypt(copy["cookie"].partition("=")[2], 600)

@@ -291,12 +291,10 @@ async def test_a_sample_from_format_4_on_keeps_people_out_through_another_backup
         assert (second.header.version, second.header.records) == (version, first.header.records)
 
 
-@pytest.mark.parametrize(("backup_format", "directory_format"), [(2, 7), (3, 9), (4, 10), (5, 11)])
-def test_a_release_that_would_ignore_the_rights_in_a_backup_cannot_open_its_embedded_store(
-    tmp_path, backup_format, directory_format
-):
+@pytest.mark.parametrize("backup_format", [2, 3, 4, 5])
+def test_a_release_that_would_ignore_the_rights_in_a_backup_cannot_open_its_embedded_store(tmp_path, backup_format):
     restore_embedded(Path(__file__).parents[2] / "formats" / f"backup-{backup_format}.synod", f"file:{tmp_path}/store")
-    assert read_identity(tmp_path / "store").format == directory_format
+    assert read_identity(tmp_path / "store").format == 13
 
 
 @pytest.mark.parametrize("protocol", [pytest.param("raft", marks=pytest.mark.heavy), slow("wpaxos"), slow("abd")])

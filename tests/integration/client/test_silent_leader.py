@@ -11,7 +11,7 @@ from replica.client import connect, connect_async
 from tests.integration.node.clients.stream_forwarding_support import behind_nat, follower_address, write_tokens
 from tests.integration.node.security_support import client_tls, start
 from tests.support.nodes import nodes
-from tests.support.releases import LAST_AT_LEVEL_3, released_sources, using_release
+from tests.support.releases import PREVIOUS, released_sources, using_release
 
 NO_STALL = {"stall_s": 3600.0, "timeout_s": 60.0}
 
@@ -59,7 +59,7 @@ async def test_a_forwarded_stream_follows_the_election(tmp_path):
 
 @pytest.mark.heavy
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", ["", LAST_AT_LEVEL_3], ids=["current", "0.4.0"])
+@pytest.mark.parametrize("release", ["", PREVIOUS], ids=["current", "last release"])
 def test_a_client_leaves_a_paused_process(tmp_path, release):
     cluster = Cluster.create(tmp_path / "cluster", base_port=0)
     try:

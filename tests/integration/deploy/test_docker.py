@@ -24,7 +24,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
 from tests.support.containers import BASE, PROJECT, PYTHON, engine, image_skip_reason
 from tests.support.docs import DOCS, shell_blocks
-from tests.support.releases import LAST_AT_LEVEL_5, extract_commit, write_entry_points
+from tests.support.releases import PREVIOUS, extract_commit, write_entry_points
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
 
@@ -237,12 +237,12 @@ def test_large_ranges_watches_and_backups_kill_no_replica_within_256_mb(store_im
         assert "no snapshot" not in project("logs")
 
 
-def test_a_cluster_of_0_6_0_is_upgraded_joined_repaired_and_restored_with_tls(store_image, tmp_path):
+def test_a_cluster_of_the_last_release_is_upgraded_joined_repaired_and_restored_with_tls(store_image, tmp_path):
     (described,) = re.findall(r"```yaml\n(.*?)```", (DOCS / PAGE).read_text(), re.DOTALL)
     app = application(store_image, profiles=["app"], **yaml.safe_load(described)["services"]["app"])
     files = ("compose.tls.yaml", "compose.mtls.yaml")
     with running(store_image, tmp_path, *files, services={"app": app}) as project:
-        with release_0_6_0(project, tmp_path / "release", files):
+        with last_release(project, tmp_path / "release", files):
             project("up", "--wait")
             project("cp", "certificates:/certs/.", str(tmp_path / "certs"))
         tls = {"tls_authority": "authority.pem", "tls_certificate": "client.pem", "tls_key": "client.key"}
@@ -284,16 +284,13 @@ def test_a_cluster_of_0_6_0_is_upgraded_joined_repaired_and_restored_with_tls(st
 
 
 @contextmanager
-def release_0_6_0(project, sources, files):
-    """Make the project use the Compose files and the code of 0.6.0. The code is mounted, to save a build."""
-    extract_commit(sources, LAST_AT_LEVEL_5, "synod", "replica", "deploy")
-    write_entry_points(sources, LAST_AT_LEVEL_5)
-    program = sources / "program"  # the image's own imports a module that 0.6.0 lacks
-    program.write_text("#!/opt/synod/bin/python\nfrom replica.cli import main\nraise SystemExit(main())\n")
-    program.chmod(0o755)
+def last_release(project, sources, files):
+    """Make the project use the Compose files and the code of the last release. The code is mounted, to save a build."""
+    extract_commit(sources, PREVIOUS, "synod", "replica", "deploy")
+    write_entry_points(sources, PREVIOUS)
     on_host("chmod", "-R", "a+rwX", str(sources))  # for its bytecode
     mounted = {
-        "volumes": [f"{sources}:/release", f"{program}:/opt/synod/bin/synod:ro"],
+        "volumes": [f"{sources}:/release"],
         "environment": {"PYTHONPATH": "/release"} | REPLICA_SETTINGS["environment"],
     }
     replaced = {name: (sources / "deploy" / name).read_text() for name in ("compose.yaml", *files)}

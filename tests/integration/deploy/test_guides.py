@@ -207,6 +207,7 @@ async def test_a_cluster_of_the_last_release_is_upgraded(reader, tmp_path):
     reader.names |= names_of({each.replica: (each.peer, each.client) for each in cluster.layout.replicas})
     reader.names["cluster production"] = f"cluster {cluster.layout.cluster}"
     await reader.follow(until="synod upgrade hold")
+    await reader.follow(until="synod status")
     cluster.restart(1, timeout_s=TIMEOUT_S)
     await reader.follow(until="synod upgrade release")
     for replica in (2, 3):

@@ -92,7 +92,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
         with connect(endpoints, timeout_s=60.0) as store:
             store.put("kept", "value")
         synod("backup", str(tmp_path / "backup"), "--endpoints", endpoints)
-        with idle_programs(endpoints, sources) as (present, first):
+        with idle_programs(endpoints, sources) as (present, released):
             cluster.down()
             restored = restored_in_place(cluster, tmp_path / "backup", tmp_path / "restored")
             restored.up()
@@ -103,11 +103,11 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
                 assert written > REVISION_GAP
                 with pytest.raises(Compacted, match="before this store was restored"):
                     store.get("kept", revision=1)
-                for program in (present, first) * 2:
+                for program in (present, released) * 2:
                     refused, event = resume(program)
                     assert refused.startswith("WrongCluster"), refused
                     assert "restored from a backup" in refused
-                    assert event.startswith("Compacted" if program is first else "WrongCluster"), event
+                    assert event.startswith("WrongCluster"), event
                     assert "restored from a backup" in event
                 assert store.get("old probe") is None
                 assert value(store, "probe") == b"another history"
@@ -128,7 +128,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum
             store.put("kept", "value")
         digests_at_one_position(cluster)  # the quorum of that write need not include the survivor
         cluster.stop(3)
-        with idle_programs(endpoints, sources) as (present, first):
+        with idle_programs(endpoints, sources) as (present, released):
             cluster.kill(1)
             cluster.kill(2)
             cluster.recover([3])
@@ -143,7 +143,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum
             with connect(cluster.endpoints[1], timeout_s=60.0) as store:
                 assert value(store, "probe") == b"another history"
             # It retries the other two until its deadline, then reports what it found.
-            for program in (present, first):
+            for program in (present, released):
                 while "recovered" not in (outcome := resume(program, "2")[0]):
                     assert not outcome.isdecimal()
             cluster.restart(3)

@@ -12,7 +12,6 @@ from deploy.administration import admin
 from deploy.emulation.disk_faults import HUNG
 from replica.client import connect
 from tests.support.disk_faults import cluster_with_disk_faults
-from tests.support.releases import LAST_AT_LEVEL_2, released_sources
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -112,21 +111,6 @@ def test_with_all_disks_slow_the_leader_stays_and_can_be_replaced(tmp_path, prot
             assert {replica.ballot for replica in cluster.status()} == {ballot}
             cluster.kill(leader)
             write_and_read(store, b"after an election", keys=1)
-
-
-def test_a_hung_leader_hands_over_to_replicas_of_release_0_3_0(tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(released_sources(tmp_path / "release", LAST_AT_LEVEL_2)))
-    monkeypatch.chdir(tmp_path)
-    with cluster_with_disk_faults(tmp_path / "cluster", sync_delay_s=CLOUD_SYNC_S) as cluster:
-        assert "sync_stall_seconds" not in admin.metrics(cluster.layout.replica(2).client)
-        monkeypatch.delenv("PYTHONPATH")
-        cluster.restart(1, timeout_s=TIMEOUT_S)
-        make_leader(cluster, 1)
-        with connect_via(cluster, 1) as store:
-            write_and_read(store, b"before")
-            cluster.hang_disk(1)
-            write_and_read(store, b"during")
-            wait_for(lambda: has_logged(cluster, 1, "stepping down: the disk is stalled"))
 
 
 @contextmanager

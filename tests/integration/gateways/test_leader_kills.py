@@ -2,14 +2,10 @@
 
 import asyncio
 import itertools
-import os
-import subprocess
-from pathlib import Path
 
 import pytest
 
 from deploy import Cluster
-from deploy.administration import admin
 from replica.rpc import Channel, RpcError, Status
 from tests.integration.gateways.gateway_support import get
 from tests.integration.gateways.single_key_support import swap
@@ -17,7 +13,6 @@ from tests.support.nodes import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-EARLIER_RELEASE = "c2e782b"
 KEYS = [b"a", b"b", b"c"]
 
 
@@ -115,22 +110,3 @@ def leader_of(cluster):
 async def test_no_read_is_stale_and_no_swap_is_lost_or_repeated(cluster):
     await asyncio.to_thread(cluster.up, timeout_s=120)
     await under_load(cluster, [lambda: kill_and_restart(cluster, leader_of(cluster))] * 3)
-
-
-async def test_the_same_holds_while_an_earlier_release_leads_and_is_upgraded_last(cluster, tmp_path, monkeypatch):
-    root, earlier = Path(__file__).parents[3], tmp_path / "earlier"
-    archive = await asyncio.to_thread(
-        subprocess.run, ["git", "-C", root, "archive", EARLIER_RELEASE, "replica"], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {EARLIER_RELEASE}")
-    earlier.mkdir()
-    await asyncio.to_thread(subprocess.run, ["tar", "-x", "-C", earlier], input=archive.stdout, check=True)
-    with monkeypatch.context() as patched:
-        patched.chdir(earlier)
-        patched.setenv("PYTHONPATH", os.fspath(earlier))
-        await asyncio.to_thread(cluster.up, timeout_s=120)
-    leader = leader_of(cluster)
-    assert not admin.status(cluster.endpoints[0]).supported_feature_level, "it is not the earlier release that runs"
-    order = sorted((each.replica for each in cluster.layout.replicas), key=lambda replica: replica == leader)
-    await under_load(cluster, [lambda replica=replica: kill_and_restart(cluster, replica) for replica in order])

@@ -1,4 +1,4 @@
-"""The record of a store's artifact root: replicated, configured, restored, and absent from earlier releases."""
+"""The record of a store's artifact root: replicated, configured and restored."""
 
 from functools import partial
 
@@ -7,7 +7,6 @@ import pytest
 from replica.client import InvalidArgument, connect_async
 from replica.client.artifact_roots import RootRecord, read_root, write_root
 from replica.consensus.interface import ConfigurationError
-from replica.rpc import RpcError, Status
 from tests.support.nodes import Nodes, nodes
 from tests.support.restores import restorable_store
 
@@ -35,17 +34,6 @@ async def test_any_replica_leads_to_the_record_which_overrides_the_configuration
             await store.get("key")
             await cluster.stop(leader.engine.config.replica)
             assert [await read_root(store, prefix) for prefix in ("md/", "other/")] == [RootRecord(), RECORD]
-
-
-async def test_replicas_of_an_earlier_release_have_no_record(tmp_path, monkeypatch):
-    async def unknown_method(*_):
-        raise RpcError(Status.UNIMPLEMENTED, "no such method")
-
-    monkeypatch.setattr("replica.node.administration.artifact_roots.ArtifactRoots.get", unknown_method)
-    async with nodes(tmp_path, 1) as cluster:
-        await cluster.start()
-        async with connect_async(cluster.members[1][1], timeout_s=60) as store:
-            assert await read_root(store, "md/") == RootRecord()
 
 
 def test_a_restored_cluster_has_the_record(tmp_path):

@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import tarfile
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -11,9 +13,13 @@ from replica.client.errors import InvalidArgument, Unavailable
 from replica.client.port import PortOptions, StreamLost
 from replica.kv import batches
 from replica.kv import operations as kv
+from replica.last_release import LAST_RELEASE_LEVEL
 from replica.node.embedded import MEMORY_LOG_POSITIONS_MAX, EmbeddedPort, MemoryReplica, file_port, memory_port
 from replica.node.startup import open_data
+from replica.storage.data_directory import EMBEDDED_FORMAT, read_identity
+from replica.storage.upgrade import LEVEL_OF_FORMAT, Holds, merge_holds
 from replica.wire import typed as wire
+from tests import formats
 
 pytestmark = pytest.mark.heavy
 
@@ -191,3 +197,34 @@ def test_an_invalid_url_is_rejected(url):
         file_port(url, OPTIONS)
     with pytest.raises(InvalidArgument, match="nothing follows"):
         memory_port("memory:name", OPTIONS)
+
+
+def test_a_deleted_expiring_key_leaves_no_lease_in_a_file_store(tmp_path):
+    with connect(f"file:{tmp_path}") as store:
+        store.put("key", "value", ttl_s=3600)
+        store.delete("key")
+        assert store.leases() == []
+
+
+@pytest.mark.parametrize("held", [False, True])
+def test_an_old_store_rises_to_the_last_releases_level_unless_it_is_held(tmp_path, held):
+    with tarfile.open(Path(formats.__file__).parent / "7.tar.xz") as packed:
+        packed.extractall(tmp_path, filter="data")
+    if held:
+        merge_holds(tmp_path / "data", Holds.at(3))
+    with connect(f"file:{tmp_path}/data") as store:
+        store.put("key", "value")
+        assert store.auth.whoami().feature_level == (3 if held else LAST_RELEASE_LEVEL)
+
+
+@pytest.mark.parametrize("created_format", [7, EMBEDDED_FORMAT])
+def test_a_store_rises_no_higher_than_the_last_release_when_later_levels_exist(tmp_path, monkeypatch, created_format):
+    monkeypatch.setattr("replica.storage.recovery.EMBEDDED_FORMAT", created_format)
+    for module in ("recovery", "data_directory"):
+        monkeypatch.setattr(f"replica.storage.{module}.FORMAT_VERSION", EMBEDDED_FORMAT + 1)
+    monkeypatch.setitem(LEVEL_OF_FORMAT, EMBEDDED_FORMAT + 1, LAST_RELEASE_LEVEL + 1)
+    monkeypatch.setattr("replica.node.peers.features.SUPPORTED_LEVEL", LAST_RELEASE_LEVEL + 1)
+    with connect(f"file:{tmp_path}") as store:
+        store.put("key", "value")
+        assert store.auth.whoami().feature_level == LAST_RELEASE_LEVEL
+    assert LEVEL_OF_FORMAT[read_identity(tmp_path).format] == LEVEL_OF_FORMAT[EMBEDDED_FORMAT] == LAST_RELEASE_LEVEL

@@ -12,6 +12,7 @@ import grpc.aio
 import msgspec
 import pytest
 
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import Channel
 from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, DiskHistory, Start
 from replica.transport import (
@@ -66,6 +67,8 @@ def handshake_message(**fields) -> Greeting:
         "epoch": 1,
         "protocol": "none",
         "admitted": True,
+        "supported_feature_level": SUPPORTED_LEVEL,
+        "release_feature_level": SUPPORTED_LEVEL,
     }
     return Greeting(**(valid | fields))
 

@@ -71,8 +71,8 @@ async def test_a_message_on_a_shaped_link_makes_contact_at_both_ends_before_it_a
     assert (two.host.messages, two.transport.inbound.malformed_frames) == ([], 0)
 
 
-@pytest.mark.parametrize(("asks", "replicating"), [(True, True), (False, True), (True, False)])
-async def test_progress_is_reported_only_on_request_and_by_a_replica_that_takes_part(monkeypatch, asks, replicating):
+@pytest.mark.parametrize("replicating", [True, False])
+async def test_progress_is_reported_only_by_a_replica_that_takes_part(monkeypatch, replicating):
     replies, replied = asyncio.Queue(), PeerLink.replied
 
     def record(link, data):
@@ -81,10 +81,10 @@ async def test_progress_is_reported_only_on_request_and_by_a_replica_that_takes_
         replied(link, data)
 
     monkeypatch.setattr(PeerLink, "replied", record)
-    one, two = Peer(1, monitored=asks), Peer(2, monitored=True)
+    one, two = Peer(1, monitored=True), Peer(2, monitored=True)
     two.monitor.replicating = replicating
     async with running(one, two):
         one.transport.send((2,), LARGE)
         assert (await one.transport.measure_round_trips(1, 60))[2]
     kinds = {replies.get_nowait() for _ in range(replies.qsize())}
-    assert kinds == ({"echo", "read_progress"} if asks and replicating else {"echo"})
+    assert kinds == ({"echo", "read_progress"} if replicating else {"echo"})

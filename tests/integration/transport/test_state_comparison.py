@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from replica.transport import LinkFault, Unanswered, bind, create_server
+from replica.transport import LinkFault, Unanswered
 from tests.support.transports import Peer, running
 
 pytestmark = pytest.mark.heavy
@@ -31,15 +31,3 @@ async def test_a_request_fails_on_a_blocked_link(one: Peer):
     one.transport.set_faults({2: LinkFault(blocked=True)})
     with pytest.raises(Unanswered, match="blocked"):
         await one.transport.ask(2, b"?", timeout_s=20)
-
-
-async def test_a_release_without_state_comparison_is_recognized(one: Peer):
-    server = create_server()
-    port = bind(server, "127.0.0.1:0")
-    await server.start()
-    try:
-        one.transport.set_peers({2: f"127.0.0.1:{port}"})
-        with pytest.raises(Unanswered, match="a release that cannot compare"):
-            await one.transport.ask(2, b"?", timeout_s=20)
-    finally:
-        await server.stop(0)

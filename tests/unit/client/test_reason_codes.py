@@ -1,4 +1,4 @@
-"""Tests of the reason codes of errors, and of their inference from the messages of earlier releases."""
+"""Tests of the reason codes of errors."""
 
 import copy
 import pickle
@@ -11,10 +11,10 @@ from replica.gateways.authorizer import to_client_error
 from replica.gateways.etcd.errors import INVALID_TOKEN, USER_EMPTY, to_rpc_error
 from replica.kv.auth.state import ANONYMOUS
 from replica.kv.batches import MalformedOperation, validate_reads
-from replica.kv.operations import RANGE_TOO_WIDE, Failed, Failure, ReasonCode
+from replica.kv.operations import Failed, Failure, ReasonCode
 from replica.node.clients.access import AccessDenied
 from replica.node.clients.rejections import refusal_of
-from replica.wire.typed import Code, Rejection
+from replica.wire.typed import Rejection
 
 
 def rejected(code, message, reason_code):
@@ -26,18 +26,6 @@ def test_a_replica_gives_an_unknown_operation_a_reason_code():
         validate_reads(b"\x91\x91\x7f", 1)
     code, _, reason_code = refusal_of(caught.value)
     assert rejected(code, "in other words", reason_code).reason_code == ReasonCode.UNPARSABLE
-
-
-def test_the_message_does_not_count_where_there_is_a_reason_code():
-    assert rejected(Code.INVALID, "the key 'x cannot be parsed'", ReasonCode.OTHER).reason_code == ReasonCode.OTHER
-
-
-def test_the_messages_of_earlier_releases_are_understood():
-    assert rejected(Code.INVALID, "the reads cannot be parsed: tag", 0).reason_code == ReasonCode.UNPARSABLE
-    assert rejected(Code.TOO_LARGE, RANGE_TOO_WIDE, 0).reason_code == ReasonCode.RANGE_TOO_WIDE
-    assert error_of(Failed(0, Failure.INVALID, RANGE_TOO_WIDE)).reason_code == ReasonCode.RANGE_TOO_WIDE
-    assert error_of(Failed(0, Failure.UNAUTHENTICATED, ANONYMOUS)).reason_code == ReasonCode.ANONYMOUS
-    assert error_of(Failed(0, Failure.INVALID, "something else")).reason_code == ReasonCode.OTHER
 
 
 def test_a_reason_code_survives_copying_and_pickling():

@@ -26,8 +26,9 @@ from replica.client import (
     WrongCluster,
     connect_async,
 )
+from replica.client.errors import Unsupported
 from replica.client.options import make_options
-from replica.client.ranges import FEW_KEYS, Paginator
+from replica.client.ranges import FEW_KEYS, AsyncRange, Paginator
 from replica.client.session.engine import SessionEngine
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeyValue, Range, Ranged
 from replica.wire.typed import Closing, Code, ServerFrame, StatusReply
@@ -86,6 +87,14 @@ async def test_a_range_is_deleted_at_once(store):
     await asyncio.gather(*(store.put(f"a/{n}", "x") for n in range(5)), store.put("b", "y"))
     assert (await store.delete_range("a/")).count == 5
     assert [item.key async for item in store.range("")] == [b"b"]
+
+
+async def test_a_page_that_ignores_changed_since_is_refused():
+    async def fetch_unfiltered(_operation):
+        return Ranged(7, (KeyValue(b"old", b"", 3, 3, 1),), 1, more=False)
+
+    with pytest.raises(Unsupported, match="ignores changed_since: upgrade it"):
+        await AsyncRange(Paginator(Range(b"", b"", changed_since=5)), fetch_unfiltered).all()
 
 
 async def test_a_range_can_filter_by_changed_since(store):

@@ -415,18 +415,28 @@ def test_compaction_keeps_the_index_of_deletions_bounded_while_every_block_gets_
     assert max(sizes) <= 1000
 
 
-def test_the_live_keys_of_the_last_release_are_adopted_without_reading_the_history():
+def test_the_index_of_0_4_0_is_rebuilt():
     replica, store = filled(2000)
     replica.do(Delete(b"k/0000001"))
     replica.machine.checkpoint()
     make_index_legacy(replica.machine)
     replica.machine.reload()
-    result, cost = cost_of(replica, store, Range(b"", b"", count_only=True))
-    assert (result.count, cost["history"], store.count(INDEX_LOG)) == (1999, 0, 0)
+    assert (replica.one(Range(b"", b"", count_only=True)).count, store.count(INDEX_LOG)) == (1999, 0)
     assert replica.one(Range(b"", b"", count_only=True, revision=2000)).count == 2000
 
 
-def test_an_index_that_the_last_release_had_begun_to_rebuild_is_not_trusted():
+def test_an_index_that_a_release_has_adopted_from_0_4_0_is_used():
+    replica, store = filled(2000)
+    replica.machine.checkpoint()
+    validity = store.get(META, b"index")
+    make_index_legacy(replica.machine)
+    store.put(META, b"index", validity)
+    replica.machine.reload()
+    result, cost = cost_of(replica, store, Range(b"", b"", count_only=True))
+    assert (result.count, cost["history"]) == (2000, 0)
+
+
+def test_an_index_that_0_4_0_had_begun_to_rebuild_is_not_trusted():
     replica, store = filled(2000)
     store.delete(INDEX_DIRECTORY, store.seek_before(INDEX_DIRECTORY, b"")[0])
     replica.machine.reload()

@@ -46,10 +46,6 @@ RETURN_DELAY_S: Final = 0.1
 """The time that the upstream gets to answer a stream's last request, on a LAN."""
 
 
-class ResumeUnsupported(Interrupted):
-    """The upstream runs release 0.10, which serves only whole calls."""
-
-
 class ForwardingClient:
     """Makes calls at other members. They raise `Interrupted` if they may go on elsewhere, and else `RpcError`."""
 
@@ -61,14 +57,14 @@ class ForwardingClient:
         """The resumed calls and the streams with a relay, each with its upstream and its `Relay.checkpoint`."""
 
     async def call(
-        self, peer: ReplicaId, method: Method, request: Message, caller: Caller, state: CallState | None
+        self, peer: ReplicaId, method: Method, request: Message, caller: Caller, state: CallState
     ) -> EncodedResponse:
         """Make or resume a unary call. A large response counts towards this replica's memory budget too.
 
-        A position that the upstream hands back is put into ``state``. Without that, the upstream hands none back.
+        A position that the upstream hands back is put into ``state``.
         """
-        budget, resumes = self._store.engine.responses, state is not None and state.position is not None
-        with self._open(peer, method, caller, state, resumes=resumes) as upstream:
+        budget, resumes = self._store.engine.responses, state.position is not None
+        with self._open(peer, method, caller, state) as upstream:
             upstream.send(request)
             if resumes:
                 self._movable[upstream] = peer, None
@@ -88,11 +84,11 @@ class ForwardingClient:
         return EncodedResponse(_response_type(method), body, reservation, deadline)
 
     async def stream(
-        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState, *, resumes: bool
+        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState
     ) -> AsyncGenerator[SerializedMessage]:
         """Make a streaming call."""
         kind = _response_type(method)
-        with self._open(peer, method, caller, state, resumes=resumes) as upstream:
+        with self._open(peer, method, caller, state) as upstream:
             sender = asyncio.create_task(upstream.send_all(request if method.takes_stream else _only(request)))
             if method.relay is not None:
                 self._movable[upstream] = peer, method.relay.checkpoint
@@ -118,16 +114,13 @@ class ForwardingClient:
         return True
 
     @contextmanager
-    def _open(
-        self, peer: ReplicaId, method: Method, caller: Caller, state: CallState | None, *, resumes: bool
-    ) -> Iterator[_UpstreamCall]:
+    def _open(self, peer: ReplicaId, method: Method, caller: Caller, state: CallState) -> Iterator[_UpstreamCall]:
         if not self._peers.reaches(peer):
             self._upstreams.lost(peer)
             raise Interrupted(f"replica {peer} is no longer reachable")
         # A replica that waits to join can neither write nor call `ABANDON`, so it must not take on the duty to undo.
         needs_undo = method.continuation is not None and method.continuation.abandon is not None
-        takes_position = state is not None and (self._store.engine.started or not needs_undo)
-        state = state or CallState()
+        takes_position = self._store.engine.started or not needs_undo
         header = CallHeader(
             self._upstreams.origin,
             f"{method.service}/{method.name}",
@@ -139,6 +132,7 @@ class ForwardingClient:
             state.position,
             takes_position,
         )
+        resumes = state.position is not None
         with self._upstreams.channel(peer) as channel:
             path, metadata = RESUME if resumes else FORWARD, self._peers.introduction()
             upstream = _UpstreamCall(self._store, channel, path, metadata, state, repeatable=resumes or method.streams)
@@ -167,7 +161,6 @@ class _UpstreamCall:
     def __init__(
         self, store: Store, channel: Channel, path: str, metadata: Metadata, state: CallState, *, repeatable: bool
     ) -> None:
-        self._path = path
         self._state = state
         self._store = store
         self._channel = channel
@@ -241,8 +234,6 @@ class _UpstreamCall:
             self._error = RpcError(status, details)
         elif (handed := dict(trailers).get(POSITION_FIELD)) is not None:
             self.lost, self._error = True, self._take_position(handed, details)
-        elif status is Status.UNIMPLEMENTED and self._path == RESUME:
-            self._error = ResumeUnsupported(details)
         elif status is not Status.OK:
             self.lost = True
             # `refused` is about the channel's last connection, which is this call's only if that never opened.

@@ -4,9 +4,8 @@
 response comes as `RESPONSE_HEAD` and its bytes, in as many messages as it needs. The trailers say whether the final
 status is meant for the client. Structs are MessagePack maps, so fields with defaults can be added.
 
-`RESUME` is like `FORWARD`, for a call that continues from a position. Release 0.10 would ignore a position in the
-header of `FORWARD`, and write again. A member answers ``UNIMPLEMENTED`` to a method that its release lacks, and to all
-of them if it has no gateway. So no feature level is needed.
+`RESUME` is like `FORWARD`, for a call that continues from a position. A member without a gateway answers
+``UNIMPLEMENTED`` to all of these methods.
 
 An upstream that is interrupted after a call's write hands the position back. With it goes the duty to undo the write
 if the call fails, which two replicas must never both have. So the upstream sends `HANDOVER`, and keeps that duty unless

@@ -42,7 +42,6 @@ class KeepAliveRelay:
 
     checkpoint: ClassVar[Message | None] = None
     cancellable: ClassVar[bool] = True
-    needs_resume = False
 
     def __init__(self, requests: AsyncIterator[pb.LeaseKeepAliveRequest]) -> None:
         self._requests = requests
@@ -71,7 +70,6 @@ class ObserveRelay:
     def __init__(self, request: election_pb2.LeaderRequest) -> None:
         self._name = request.name
         self._last = election_pb2.LeaderResponse()
-        self.needs_resume = False
 
     def begin(self, *, forwarded: bool) -> election_pb2.LeaderRequest:
         request = election_pb2.LeaderRequest(name=self._name)
@@ -97,7 +95,6 @@ class ObserveRelay:
         if isinstance(response, SerializedMessage):
             response = election_pb2.LeaderResponse.FromString(response.data)
         self._last.header.revision, self._last.kv.mod_revision = response.header.revision, response.kv.mod_revision
-        self.needs_resume = not response.kv.mod_revision  # release 0.10 takes a vacancy for a compaction
         return (response,) if response.kv.key else ()
 
     def interrupted(self, interruption: Interrupted) -> None: ...
@@ -132,7 +129,6 @@ class WatchRelay:
 
     checkpoint: ClassVar[Message | None] = _PROGRESS_REQUEST
     cancellable: ClassVar[bool] = False
-    needs_resume = False
 
     def __init__(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
         self._requests = requests

@@ -10,7 +10,7 @@ relay. Such a call waits up to `REQUEST_TIMEOUT_S` for a member that can resume 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Container, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ from replica.node.availability import Condition
 from replica.rpc import RpcError, Status
 from replica.transport import Transport
 
-from .client import ForwardingClient, ResumeUnsupported
+from .client import ForwardingClient
 from .upstreams import Upstreams
 
 HOLD_S: Final = 2.0
@@ -127,22 +127,20 @@ class Router:
             raise errors.RETRY_ELSEWHERE.error()  # after any other error, its login fails for good
         raise Unavailable(reason)
 
-    async def _choose(
-        self, method: Method, request: Any, caller: Caller, unable: Container[ReplicaId], *, resumes: bool
-    ) -> ReplicaId:
+    async def _choose(self, method: Method, request: Any, caller: Caller, *, resumes: bool) -> ReplicaId:
         """Return the member for a call's next attempt, or `HERE`."""
-        peer = await (self._place_resumed(caller, unable) if resumes else self._place(method, caller))
+        peer = await (self._place_resumed(caller) if resumes else self._place(method, caller))
         if peer != HERE and self._exposes_password(request, caller):
             return await self._keep_password(method, caller)
         return peer
 
-    async def _place_resumed(self, caller: Caller, unable: Container[ReplicaId]) -> ReplicaId:
-        """Like `_place`, for a call that continues from a position, which the members in ``unable`` cannot do."""
+    async def _place_resumed(self, caller: Caller) -> ReplicaId:
+        """Like `_place`, for a call that continues from a position."""
         upstreams, deadline = self._upstreams, self._clock() + REQUEST_TIMEOUT_S
         if self._availability.watch_problem:
             upstreams.start()
         while self._store.forwarding:
-            if upstreams.current and upstreams.current not in unable:
+            if upstreams.current:
                 return upstreams.current
             if upstreams.searched and self._has_no_leader and REQUIRE_LEADER in caller.metadata:
                 raise errors.NO_LEADER.error()
@@ -200,16 +198,13 @@ class Router:
             method.abandon(request, state)
 
     async def _move_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
-        unable: set[ReplicaId] = set()
         while True:
-            peer = await self._choose(method, request, caller, unable, resumes=state.position is not None)
+            peer = await self._choose(method, request, caller, resumes=state.position is not None)
             is_last_resort = peer == HERE and bool(self._availability.watch_problem)
             try:
                 if peer == HERE:
                     return await self._admission.run_unary(method, request, caller, state)
                 return await self._forward(peer, method, request, caller, state)
-            except ResumeUnsupported:
-                unable.add(peer)
             except Interrupted:
                 if state.position is None and self._is_stranded(method, was_last_resort=is_last_resort):
                     raise
@@ -224,13 +219,7 @@ class Router:
 
     async def _forward(self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
         with self._count_forwarded():
-            try:
-                response = await self._client.call(peer, method, request, caller, state)
-            except ResumeUnsupported:
-                if method.continuation is None or method.continuation.to_retry is None:
-                    raise
-                retry = method.continuation.to_retry(request, state.position)
-                response = await self._client.call(peer, method, retry, caller, None)
+            response = await self._client.call(peer, method, request, caller, state)
         if method.localize is None:
             return response
         try:
@@ -241,22 +230,18 @@ class Router:
     async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Yield a stream's responses. Raises `RpcError`."""
         began, state, responded = self._clock(), CallState(), False
-        unable: set[ReplicaId] = set()
         relay = None if method.relay is None else method.relay(request)
         try:
             while True:
-                resumes = relay is not None and relay.needs_resume
-                peer = await self._choose(method, request, caller, unable, resumes=resumes)
+                peer = await self._choose(method, request, caller, resumes=False)
                 is_last_resort = peer == HERE and bool(self._availability.watch_problem)
                 attempt = request if relay is None else relay.begin(forwarded=peer != HERE)
                 try:
-                    async with aclosing(self._open(peer, method, attempt, caller, state, resumes=resumes)) as responses:
+                    async with aclosing(self._open(peer, method, attempt, caller, state)) as responses:
                         async for response in responses:
                             responded = True
                             for message in (response,) if relay is None else relay.translate(response):
                                 yield message
-                except ResumeUnsupported:
-                    unable.add(peer)
                 except Interrupted as interruption:
                     if self._is_stranded(method, was_last_resort=is_last_resort) or (relay is None and responded):
                         raise
@@ -269,11 +254,11 @@ class Router:
             raise await self._to_stream_error(error, caller, began) from None
 
     def _open(
-        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState, *, resumes: bool
+        self, peer: ReplicaId, method: Method, request: Any, caller: Caller, state: CallState
     ) -> AsyncGenerator[Any]:
         if peer == HERE:
             return self._admission.run_stream(method, request, caller, state.login)
-        return self._client.stream(peer, method, request, caller, state, resumes=resumes)
+        return self._client.stream(peer, method, request, caller, state)
 
     async def _to_stream_error(self, error: RpcError | SynodError, caller: Caller, began: float) -> RpcError:
         """Convert an error. Delay one after which the client tries again until `REOPEN_INTERVAL_S` after ``began``.

@@ -21,6 +21,7 @@ from replica.client.errors import SynodError
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import AdmissionController
+from replica.gateways.etcd.positions import Queued
 from replica.gateways.etcd.responses import EncodedResponse
 from replica.gateways.etcd.services import CallerInfo, CallLogin, CallState, Method, serialize
 from replica.gateways.store import Store
@@ -220,9 +221,12 @@ async def _hand_back(
 
 
 def _leave_to_retry(method: Method, request: Message, state: CallState) -> tuple[str, str]:
-    """Return the trailer for an origin that takes no positions, and would repeat the whole call if it were declined."""
+    """Return the trailer for an origin that takes no positions, and would repeat the whole call if it were declined.
+
+    Only a call that has joined a queue may be repeated, because it then adopts its key.
+    """
     method.abandon(request, state, HANDOVER_TIMEOUT_S)
-    return DECLINED if method.continuation is not None and method.continuation.to_retry is not None else ANSWERED
+    return DECLINED if isinstance(state.position, Queued) else ANSWERED
 
 
 def _refusal(reason: str) -> RpcError:

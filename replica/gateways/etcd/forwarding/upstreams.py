@@ -48,7 +48,7 @@ class Upstreams:
         self.searched = False
         """A search has ended since forwarding began or the upstream was lost."""
         self.refused = False
-        """In the last search, a member that may be healthy would take no calls from here, as one of release 0.9."""
+        """In the last search, a member that may be healthy would take no calls from here, as one without a gateway."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when there is a new upstream, and when forwarding ends."""
         self._answering: set[ReplicaId] = set()

@@ -8,9 +8,8 @@ may still run, and need those files.
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
 
-from replica.client.errors import PermissionDenied, StorageFull
+from replica.client.errors import StorageFull
 from synod.metadata.backend import Backend
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.file_access import StoreAccess
@@ -31,9 +30,8 @@ class Adoptions:
             stores = set[str]()
             if store := await self._identity.read():
                 prefix = self._key(store, "")
-                with suppress(PermissionDenied):  # replicas of release 0.5.0 let only maintainers read these keys
-                    items = await self._db.read_prefix(prefix, await self._db.revision(), keys_only=True)
-                    stores = {item.key.removeprefix(prefix).decode(errors="replace") for item in items}
+                items = await self._db.read_prefix(prefix, await self._db.revision(), keys_only=True)
+                stores = {item.key.removeprefix(prefix).decode(errors="replace") for item in items}
             # One team's maintainer must not make an administrator's `gc` remove the files of another.
             self._stores = set(filter(self._access.owns_store, stores))
         return self._stores

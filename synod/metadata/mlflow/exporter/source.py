@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple, TypeAlias, TypeVar
 
-from replica.client import AsyncStore, Unsupported
+from replica.client import AsyncStore
 from replica.files.scratch_files import scratch_directory
 from synod.filestore.sources import Source
 from synod.metadata.assets.models import is_registered
@@ -81,13 +81,6 @@ def fingerprint_files(files: Files) -> str:
     return fingerprint([(each.name, each.digest or each.revision) for each in logged], unrecorded)
 
 
-async def _requires_authentication(store: AsyncStore) -> bool:
-    try:
-        return (await store.auth.whoami()).required
-    except Unsupported:  # replicas of release 0.3.0 cannot tell, and know only tokens
-        return bool(store.options.port_options().token)
-
-
 class SourceStore:
     """Reads what an export copies. ``include`` are further directories whose files may be exported."""
 
@@ -110,7 +103,7 @@ class SourceStore:
                 ImportReader(inner.backend, self.revision),
             )
             self._trees = TreeSelector(inner, self.revision, root, self._options)
-            if await _requires_authentication(store):
+            if (await store.auth.whoami()).required:
                 included = [root_uri(location) for location in include]
                 self._allowed = AllowedFiles(inner.backend.db, RootAccess(root, self._options), included)
                 self._trees.may_list = self._may_list

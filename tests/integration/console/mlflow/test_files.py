@@ -13,7 +13,7 @@ import pytest
 import synod
 from tests.support.file_site import read_tree
 from tests.support.mlflow import console_process, mlflow_python, run_script
-from tests.support.releases import LAST_AT_LEVEL_3, environment_of, released_sources, run_cli
+from tests.support.releases import PREVIOUS, environment_of, released_sources, run_cli
 from tests.support.replica_process import replica_process
 from tests.support.s3 import s3_server
 
@@ -40,7 +40,7 @@ def test_versions_from_either_kind_of_file_reach_every_client_and_outlive_their_
     (tmp_path / "model/MLmodel").write_text("flavors: {}")
     (tmp_path / "large.bin").write_bytes(large := random.Random(1).randbytes(11 << 20))
     (tmp_path / "release").mkdir()
-    release, python = released_sources(tmp_path / "release", LAST_AT_LEVEL_3), mlflow_python()
+    release, python = released_sources(tmp_path / "release", PREVIOUS), mlflow_python()
     root, presigned = tmp_path / "root", {}
 
     def run_release(program, *arguments):

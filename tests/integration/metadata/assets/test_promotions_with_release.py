@@ -1,10 +1,11 @@
-"""The history and the watches of aliases, beside the command line of 0.4.0."""
+"""A move of an alias by release 0.4.0, which kept no history, shows as a gap."""
 
 import pytest
 
 from replica.client import connect
 from synod.metadata import Metadata
-from tests.support.releases import released_sources, run_cli
+from synod.metadata.maintenance.check import check
+from tests.support.releases import data_writer_sources, run_cli
 from tests.support.replica_process import replica_process
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
@@ -12,9 +13,9 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 WITHOUT_HISTORY = "9af8f9bcb88eef5aad69173659199b89d411dff3"
 
 
-def test_a_release_without_histories_shares_a_store(tmp_path):
+def test_a_move_without_a_record_is_a_gap(tmp_path):
     (release := tmp_path / "release").mkdir()
-    sources = released_sources(release, WITHOUT_HISTORY)
+    sources = data_writer_sources(release, WITHOUT_HISTORY)
     with replica_process(tmp_path) as address, connect(address) as store:
         md = Metadata(store)
         for number in (1, 2):
@@ -27,5 +28,4 @@ def test_a_release_without_histories_shares_a_store(tmp_path):
             move = watch.next(timeout_s=60)
         assert (move.gap, move.before_name, move.after_name) == (True, "net@2", "net@1")
         assert md.promotions("net@production")[0] == move
-        assert "no faults" in run_cli(sources, "md", "check", "--endpoints", address)
-        assert run_cli(sources, "md", "audit", "--endpoints", address).count("\talias\t") == 3
+        assert store.call(check).faults == []

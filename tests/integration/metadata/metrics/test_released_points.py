@@ -1,4 +1,4 @@
-"""A client of an earlier release and one of this version write, summarize, merge and delete the same points."""
+"""A client of the last release and one of this version write, summarize, merge and delete the same points."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
-from tests.support.releases import environment_of, released_sources, with_each_older_client
+from tests.support.releases import environment_of, released_sources
 
 NAMES = [f"train/metric_{number}" for number in range(30)]
 
@@ -22,9 +22,9 @@ import replica
 assert replica.__file__.startswith(os.getcwd())
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.maintenance.check import check
-from synod.metadata.mlflow.api import MlflowStore
-from synod.metadata.mlflow.api.entities import Metric
+from synod.metadata.check import check
+from synod.metadata.mlflow import MlflowStore
+from synod.metadata.mlflow.entities import Metric
 
 async def main(url, run, run_id):
     async with connect_async(url, timeout_s=60) as store:
@@ -61,8 +61,8 @@ def url(tmp_path):
 
 
 @pytest.fixture
-def start_old_client(tmp_path, release):
-    sources, started = released_sources(tmp_path / "old", release), []
+def start_old_client(tmp_path):
+    sources, started = released_sources(tmp_path / "old"), []
 
     def start(*arguments):
         command, pipes = [sys.executable, "-c", OLD_CLIENT, *map(str, arguments)], subprocess.PIPE
@@ -83,7 +83,6 @@ def start_old_client(tmp_path, release):
         process.communicate()
 
 
-@with_each_older_client
 @pytest.mark.heavy
 @pytest.mark.timeout(600)
 async def test_both_releases_see_every_point_whichever_writes_or_merges(url, start_old_client):

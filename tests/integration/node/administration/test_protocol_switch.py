@@ -26,9 +26,11 @@ from tests.integration.node.administration.protocol_switch_support import (
     started,
     switch,
 )
-from tests.integration.node.peers.feature_level_support import start_as_old
+from tests.integration.node.peers.feature_level_support import imitations, start_as_old
 from tests.support.etcd import call
 from tests.support.nodes import admin, attach, eventually, free_addresses, nodes
+
+__all__ = ["imitations"]
 
 pytestmark = pytest.mark.heavy
 

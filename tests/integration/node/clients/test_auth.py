@@ -276,7 +276,7 @@ async def test_a_prefix_token_inspects_and_revokes_its_own_lease(tmp_path):
         for put in (kv.Put(b"other", b""), (1, b"other", b"")):
             with pytest.raises(RequestRejected) as rejected:
                 await session.run(put)
-            assert rejected.value.code == DENIED, "as clients of earlier releases expect"
+            assert rejected.value.code == DENIED
 
 
 async def test_a_token_file_that_cannot_be_reloaded_shows_in_the_health(tmp_path, monkeypatch):

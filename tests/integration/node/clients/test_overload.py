@@ -16,7 +16,7 @@ from replica.client import connect, connect_async
 from replica.consensus.registry import BUILT_IN
 from tests.support.disk_faults import cluster_with_disk_faults
 from tests.support.nodes import eventually
-from tests.support.releases import LAST_AT_BASE_LEVEL, environment_of, released_sources
+from tests.support.releases import PREVIOUS, environment_of, released_sources
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -79,7 +79,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize("release", [None, LAST_AT_BASE_LEVEL], ids=["current client", "released client"])
+@pytest.mark.parametrize("release", [None, PREVIOUS], ids=["current client", "released client"])
 def test_overloaded_epaxos_refuses_writes_and_orders_each_retry_once(tmp_path, release):
     sources = release and released_sources(tmp_path / "sources", release)
     node = {"batch_max": 1, "limits": {"queue_age_max_s": 0.2}}

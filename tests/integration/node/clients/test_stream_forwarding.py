@@ -253,15 +253,6 @@ async def test_a_client_returns_to_a_leader_whose_release_accepts_no_forwarded_s
             await store.put("key", "value")
 
 
-async def test_the_error_says_that_the_leaders_release_accepts_no_forwarded_streams(tmp_path, monkeypatch):
-    monkeypatch.setattr(service, "ATTACH_FORWARDED", "/earlier/release")
-    async with behind_nat(tmp_path) as cluster:
-        await cluster.start()
-        async with connect_async(await follower_address(cluster)) as store:
-            with pytest.raises(Unavailable, match="runs an earlier release"):
-                await store.put("key", "value", timeout_s=2.0)
-
-
 async def test_a_forwarded_client_does_not_wait_at_silent_addresses_after_the_leader_stops(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
         silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]

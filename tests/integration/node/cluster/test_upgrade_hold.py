@@ -12,8 +12,10 @@ from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.wire import typed as wire
 from synod.cli import main
-from tests.integration.node.peers.feature_level_support import levels, start_as_old
+from tests.integration.node.peers.feature_level_support import imitations, levels, start_as_old
 from tests.support.nodes import eventually, free_addresses, nodes, state_of
+
+__all__ = ["imitations"]
 
 pytestmark = pytest.mark.heavy
 
@@ -81,7 +83,7 @@ async def test_a_hold_on_the_canary_outlasts_restarts_and_the_canary_until_it_is
             await start_as_old(cluster, replica, 2)
         await connected(cluster)
         reply = await cluster.running[1].upgrader.hold()
-        assert reply == wire.HoldFeatureLevelReply(level=2, stored=[1])
+        assert reply == wire.HoldFeatureLevelReply(level=2, stored=[1, 2, 3])
         await cluster.stop()
         await cluster.start()
         await cluster.ready()

@@ -2,7 +2,12 @@
 
 import pytest
 
-from tests.support.releases import imitate_release
+from tests.support.releases import admit_imitations, imitate_release
+
+
+@pytest.fixture(autouse=True)
+def imitations(monkeypatch):
+    admit_imitations(monkeypatch)
 
 
 async def start_as_old(cluster, number, level=1):

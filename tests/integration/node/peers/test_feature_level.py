@@ -7,13 +7,15 @@ import pytest
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from synod.cli.status import features
-from tests.integration.node.peers.feature_level_support import levels, start_as_old
+from tests.integration.node.peers.feature_level_support import imitations, levels, start_as_old
 from tests.support.nodes import eventually, nodes, state_of
+
+__all__ = ["imitations"]
 
 pytestmark = pytest.mark.heavy
 
 
-@pytest.mark.parametrize(("url", "level"), [("memory:", SUPPORTED_LEVEL), ("file:{}/data", 3)])
+@pytest.mark.parametrize(("url", "level"), [("memory:", SUPPORTED_LEVEL), ("file:{}/data", 9)])
 def test_an_embedded_store_has_its_level_at_once(tmp_path, url, level):
     with connect(url.format(tmp_path)) as store:
         assert [status.feature_level for status in store.status()] == [level]

@@ -8,7 +8,6 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.load.history import WHOLE_MAX, WHOLE_WITH_FAULTS_MAX, RecordedOperation, Recording
-from bench.report.views import experiments_of
 from bench.results import MANIFEST, RunVerdict, read_results
 from bench.runs.planning import resolve
 from bench.runs.progress import SilentProgress
@@ -95,16 +94,6 @@ def test_the_keys_that_a_transaction_writes_are_read_back():
     name, key, arguments = describe_operation(Transaction((), (Get(b"a"), Put(b"b", b"")), (Put(b"c", b""),)))
     recording = Recording(operations=[RecordedOperation(operation=name, invoked=0, key=key, arguments=arguments)])
     assert list(written_keys([recording])) == [b"b", b"c"]
-
-
-async def test_the_verdict_says_if_the_generators_ran_no_canaries(tmp_path, monkeypatch):
-    monkeypatch.setattr("bench.runs.single_run.has_canaries", lambda *_: False)  # as a generator of 0.7.0 behaves
-    results = await fail_over(tmp_path, STALE, rate=20, **ISOLATED_LEADER)
-    sentence, status = summarize(results)
-    assert status == 0
-    assert "check incomplete" in experiments_of(results)[0].points[0].flags()
-    assert "stale read could go unnoticed" in sentence
-    assert "no canaries were recorded in 3 of 3 regions" in sentence
 
 
 def bound_under_faults(experiment, value=""):

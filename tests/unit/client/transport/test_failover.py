@@ -37,7 +37,7 @@ class Stream(StreamDouble):
 
     def put(self, frame):
         if frame.HasField("welcome"):
-            frame.welcome.ballot = self.cluster.ballot if self.cluster.current_release else ""
+            frame.welcome.ballot = self.cluster.ballot if self.cluster.holds_queries else ""
             frame.welcome.local_reads = True
         if self.replica.number not in self.cluster.paused:
             asyncio.get_running_loop().call_later(self.cluster.latency_s, super().put, frame)
@@ -58,11 +58,11 @@ class Stream(StreamDouble):
 class Cluster(DoublePort):
     """Three replicas with elections, and the port to them."""
 
-    def __init__(self, *, current_release=True, seeds=None, exactly_once=True):
+    def __init__(self, *, holds_queries=True, seeds=None, exactly_once=True):
         self.state = ClusterDouble(3, exactly_once=exactly_once)
         self.state.limits.watches_max = 10
         super().__init__(self.state, seeds)
-        self.current_release = current_release
+        self.holds_queries = holds_queries
         self.ballot, self.paused, self.latency_s = "1.9.1", set(), 0.001
         self.queries, self.watched_at = [], []
         self.stale = {}
@@ -71,7 +71,7 @@ class Cluster(DoublePort):
         self.changes.publish(1, "replica-1")
         for replica in self.state.replicas:
             replica.attach = functools.partial(self._attach_at, replica)
-        if current_release:
+        if holds_queries:
             self.await_successor = self._await_successor
 
     def _attach_at(self, replica):
@@ -110,31 +110,31 @@ class Cluster(DoublePort):
         return StatusReply(**fields | self.stale.get(endpoint, {}), members=members)
 
 
-both_releases = pytest.mark.parametrize("current_release", [True, False], ids=["current", "0.4.0"])
+both_kinds_of_port = pytest.mark.parametrize("holds_queries", [True, False], ids=["held", "polled"])
 
 
-@both_releases
+@both_kinds_of_port
 @pytest.mark.parametrize("election_s", [0.4, 0.6, 0.8, 2.0])
 @in_virtual_time
-async def test_a_write_follows_the_election_and_is_applied_once(current_release, election_s):
-    cluster = Cluster(current_release=current_release)
+async def test_a_write_follows_the_election_and_is_applied_once(holds_queries, election_s):
+    cluster = Cluster(holds_queries=holds_queries)
     async with cluster.connect() as store:
         await store.add("count", 1)
         began = now()
         cluster.pause_leader(election_s)
         assert (await store.add("count", 1)).value == 2
-        assert now() - began < (election_s + 0.02 if current_release else 1.2 * election_s + 0.1)
+        assert now() - began < (election_s + 0.02 if holds_queries else 1.2 * election_s + 0.1)
         assert len(cluster.state.executed) == 3, "both leaders have ordered the second write"
         assert count_failovers(store) == (1, 1)
-    if current_release:
+    if holds_queries:
         assert sorted(cluster.queries) == ["replica-2", "replica-3"]
 
 
-@both_releases
+@both_kinds_of_port
 @pytest.mark.parametrize("consistency", ["linearizable", "stale"])
 @in_virtual_time
-async def test_a_read_follows_the_election(current_release, consistency):
-    cluster = Cluster(current_release=current_release, seeds=["replica-1"])
+async def test_a_read_follows_the_election(holds_queries, consistency):
+    cluster = Cluster(holds_queries=holds_queries, seeds=["replica-1"])
     async with cluster.connect(consistency=consistency) as store:
         await store.get("key")
         began = now()
@@ -143,10 +143,10 @@ async def test_a_read_follows_the_election(current_release, consistency):
         assert now() - began < 1.3 * ELECTION_S
 
 
-@both_releases
+@both_kinds_of_port
 @in_virtual_time
-async def test_a_new_client_does_not_wait_for_the_handshake_of_a_replaced_leader(current_release):
-    cluster = Cluster(current_release=current_release)
+async def test_a_new_client_does_not_wait_for_the_handshake_of_a_replaced_leader(holds_queries):
+    cluster = Cluster(holds_queries=holds_queries)
     cluster.pause_leader()
     async with cluster.connect() as store:
         await store.put("key", "value")
@@ -182,11 +182,11 @@ async def test_silence_is_noticed_after_a_sweep_between_a_response_and_the_next_
         assert now() < 2 * ELECTION_S
 
 
-@both_releases
+@both_kinds_of_port
 @pytest.mark.parametrize(("latency_s", "probes"), [(0.2, 0), (0.4, 1), (0.9, 2), (1.4, 3), (2.5, 4)])
 @in_virtual_time
-async def test_a_slow_leader_is_kept_and_its_followers_are_soon_left_alone(current_release, latency_s, probes):
-    cluster = Cluster(current_release=current_release)
+async def test_a_slow_leader_is_kept_and_its_followers_are_soon_left_alone(holds_queries, latency_s, probes):
+    cluster = Cluster(holds_queries=holds_queries)
     async with cluster.connect() as store:
         await store.put("key", "value")
         cluster.latency_s = latency_s
@@ -197,7 +197,7 @@ async def test_a_slow_leader_is_kept_and_its_followers_are_soon_left_alone(curre
 
 
 @pytest.mark.parametrize(
-    ("current_release", "stale"),
+    ("holds_queries", "stale"),
     [
         (True, {"leader": 2, "ballot": "1.8.2"}),
         (False, {"leader": 2, "revision": 0}),
@@ -205,11 +205,11 @@ async def test_a_slow_leader_is_kept_and_its_followers_are_soon_left_alone(curre
         (True, {"leader": 0, "ballot": "1.20.2"}),
         (True, {"leader": 1, "ballot": "1.20.1"}),
     ],
-    ids=["former leader", "former leader of 0.4.0", "another cluster", "no leader", "elected again"],
+    ids=["former leader", "former leader without a ballot", "another cluster", "no leader", "elected again"],
 )
 @in_virtual_time
-async def test_only_a_newer_leader_ends_the_wait(current_release, stale):
-    cluster = Cluster(current_release=current_release)
+async def test_only_a_newer_leader_ends_the_wait(holds_queries, stale):
+    cluster = Cluster(holds_queries=holds_queries)
     cluster.stale["replica-2"] = stale
     async with cluster.connect() as store:
         await store.put("key", "value")
@@ -260,11 +260,11 @@ async def test_without_a_leader_a_replica_that_no_other_finds_gone_is_kept_for_s
         assert sorted(cluster.queries) == ["replica-2", "replica-3"]
 
 
-@both_releases
+@both_kinds_of_port
 @pytest.mark.parametrize(("replica", "bound_s"), [(1, 1.5), (2, STALL_S + 1.2)], ids=["leader", "follower"])
 @in_virtual_time
-async def test_a_watch_leaves_a_silent_replica_and_resumes(current_release, replica, bound_s):
-    cluster = Cluster(current_release=current_release, seeds=[f"replica-{replica}"])
+async def test_a_watch_leaves_a_silent_replica_and_resumes(holds_queries, replica, bound_s):
+    cluster = Cluster(holds_queries=holds_queries, seeds=[f"replica-{replica}"])
     async with cluster.connect() as store, store.watch("key", revision=7):
         await asyncio.sleep(20.1)
         assert cluster.watched_at == [(replica, 7)]
@@ -276,7 +276,7 @@ async def test_a_watch_leaves_a_silent_replica_and_resumes(current_release, repl
         (_, (moved_to, revision)) = cluster.watched_at
         assert moved_to != replica
         assert revision == 7
-    if current_release:
+    if holds_queries:
         assert len(cluster.queries) == 2, "each other replica holds one query"
 
 

@@ -24,11 +24,11 @@ def test_a_replica_that_is_alone_has_its_own_level():
     assert gate_of(1).level == SUPPORTED_LEVEL
 
 
-def test_a_local_store_at_an_earlier_level_says_how_to_raise_it():
+def test_a_local_store_at_an_earlier_level_says_why_it_stays_there():
     gate = FeatureGate(1)
     gate.own = 2
     gate.enter_epoch(1, [1])
-    assert "restored from a backup" in gate.refusal(3, "that")
+    assert "stays at the level of the last release" in gate.refusal(3, "that")
 
 
 def test_the_level_rises_with_the_last_member_and_never_falls():

@@ -273,7 +273,7 @@ def test_after_an_export_by_the_last_release_synods_values_win(server, sqlite_se
     for name in ("kept", "gone"):
         with synod.start_run(name, experiment=name, tags={"note": "ours", "dropped": "1"}) as run:
             run.log_model("weights", "net", aliases=name)
-    sources = releases.released_sources(tmp_path / "release", releases.RELEASE_0_10)
+    sources = releases.data_writer_sources(tmp_path / "release", releases.RELEASE_0_10)
     releases.run_cli(sources, "md", "export", "mlflow", server, "--endpoints", "local:")
     client, importing = client_of(server), f"synod md import mlflow sqlite:///{sqlite_server[1]}"
     copy = client.get_model_version("net", "1").run_id
@@ -381,7 +381,7 @@ def test_the_twins_from_the_last_releases_import_do_no_harm_and_can_be_deleted(s
     with synod.start_run("training", tags={"dropped": "1"}) as run:
         run.log_model("weights", "net", aliases="best")
     exporting, importing = f"md export mlflow {server}", f"md import mlflow sqlite:///{sqlite_server[1]}"
-    sources = releases.released_sources(tmp_path / "release", releases.RELEASE_0_10)
+    sources = releases.data_writer_sources(tmp_path / "release", releases.RELEASE_0_10)
     for command in (exporting, importing):
         releases.run_cli(sources, *command.split(), "--endpoints", "local:")
     with synod.connect("local:") as store:

@@ -142,7 +142,7 @@ def test_a_repeat_repairs_the_unedited_copies_of_the_first_release(server, shell
             model = ours.create_logged_model(run.experiment_id, name, run.run_id).model_id
             Path("MLmodel").write_text(f"metadata:\n  run_id: {run.run_id}\nmodel_id: {model}\nrun_id: {run.run_id}\n")
             ours.log_model_artifact(model, "MLmodel")
-    sources = releases.released_sources(tmp_path / "release", FIRST_WITH_EXPORT)
+    sources = releases.data_writer_sources(tmp_path / "release", FIRST_WITH_EXPORT)
     releases.run_cli(sources, "md", "export", "mlflow", server, "--endpoints", "local:")
     client = client_of(server)
     models = {each.name: each for each in client.search_logged_models(["1"])}

@@ -1,4 +1,4 @@
-"""Clients of earlier releases share a store that has hidden attempts, forks and alias stamps."""
+"""Clients of the last release share a store that has hidden attempts, forks and alias stamps."""
 
 import json
 import subprocess
@@ -12,13 +12,9 @@ from synod.cli import main as cli
 from synod.metadata.maintenance.check import check
 from synod.metadata.storage.keys import Keys
 from tests.support.releases import (
-    LAST_AT_LEVEL_3,
-    LAST_AT_LEVEL_4,
-    LAST_AT_LEVEL_5,
     environment_of,
     released_sources,
     run_cli,
-    with_each_older_client,
 )
 from tests.support.shortcuts import shortcuts
 
@@ -64,7 +60,7 @@ print(json.dumps([before, read()]))
 OLD_CLEANER = """
 import json, sys
 import synod
-from synod.metadata.maintenance.check import check
+from synod.metadata.check import check
 assert synod.download("net").read_text() == "weights"
 with synod.connect() as store:
     md, fork = synod.Metadata(store), int(sys.argv[1])
@@ -92,9 +88,8 @@ def values(metrics):
 
 
 @pytest.mark.heavy
-@with_each_older_client
-def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, monkeypatch, release):
-    sources, weights = released_sources(tmp_path / "release", release), tmp_path / "weights"
+def test_the_last_release_reads_resumes_checks_deletes_and_collects(tmp_path, monkeypatch):
+    sources, weights = released_sources(tmp_path / "release"), tmp_path / "weights"
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
@@ -114,14 +109,13 @@ def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, mon
     assert before == forks | {"kept": resumed, "deleted": resumed, "deleted fork": [[7], 0, 7], "best": "kept 2"}
     assert after == forks | {"kept": [[1, 1, 2, 3], 0, 3], "offline": [[8], 0, 8], "best": "old client"}
     assert CliRunner().invoke(cli, ["md", "sync", str(tmp_path / "late")]).exit_code == 0
-    assert synod.download("net@best").read_text() == "old client"  # which wrote no stamp
+    assert synod.download("net@best").read_text() == "old client"
     assert train("kept", range(3, 4), 4) == kept
     successor = train("deleted", range(1), 9)
     with synod.connect() as store:
         md = synod.Metadata(store)
-        # Before 0.6.0, a resume deleted the points that it repeats: here, the second attempt's last one.
         curves = [values(md.attempt_metrics(kept, each.number)) for each in md.attempts(kept)]
-        assert curves == [[1] * 5, [2] if release in {LAST_AT_LEVEL_3, LAST_AT_LEVEL_4} else [2, 2], [3], [4]]
+        assert curves == [[1] * 5, [2, 2], [3], [4]]
         assert (md.attempts(kept)[0].params, len(md.attempts(successor))) == ({"lr": 1}, 1)
         assert ([each.id for each in md.forks(kept)], md.fork_source(orphan).run) == ([fork], None)
         assert values(md.shared_metrics(fork)) == [1, 1, 2]
@@ -136,9 +130,8 @@ def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, mon
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("release", [LAST_AT_LEVEL_4, LAST_AT_LEVEL_5], ids=["0.5.0", "0.6.0"])
-def test_an_older_client_checks_and_deletes_a_fork_with_its_beginning_and_later_values(tmp_path, monkeypatch, release):
-    sources, weights = released_sources(tmp_path / "release", release), tmp_path / "weights"
+def test_the_last_release_checks_and_deletes_a_fork_with_its_beginning_and_later_values(tmp_path, monkeypatch):
+    sources, weights = released_sources(tmp_path / "release"), tmp_path / "weights"
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
@@ -158,9 +151,8 @@ def test_an_older_client_checks_and_deletes_a_fork_with_its_beginning_and_later_
 
 
 @pytest.mark.heavy
-@with_each_older_client
-def test_a_run_that_an_older_client_has_imported_gets_its_attempts_from_the_next_import(tmp_path, monkeypatch, release):
-    sources, team = released_sources(tmp_path / "release", release), f"file:{tmp_path}/team"
+def test_a_run_that_the_last_release_has_imported_gets_its_attempts_from_the_next_import(tmp_path, monkeypatch):
+    sources, team = released_sources(tmp_path / "release"), f"file:{tmp_path}/team"
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/laptop")
 

@@ -1,5 +1,6 @@
 """What a release backed up or exported is not added twice to a store that a release has already restored it into."""
 
+import shutil
 import tarfile
 from pathlib import Path
 
@@ -12,7 +13,6 @@ from synod.metadata.transfer import export, import_records, read_lines, write_li
 from tests import formats
 from tests.support.marks import first_and_last
 from tests.support.releases import (
-    LAST_AT_BASE_LEVEL,
     LAST_AT_LEVEL_2,
     LAST_AT_LEVEL_3,
     LAST_AT_LEVEL_4,
@@ -82,7 +82,8 @@ def test_a_backup_that_0_4_0_has_restored_adds_nothing_and_undoes_nothing(tmp_pa
     backup, url = extract("metadata-backup/1.tar.xz", tmp_path / "sample") / "backup", f"file:{tmp_path}/store"
     sources = released_sources(tmp_path / "release", LAST_AT_LEVEL_3)
     run_cli(sources, "md", "restore", backup, "--endpoints", url)
-    with synod.connect(url) as store:
+    copy = shutil.copytree(tmp_path / "store", tmp_path / "copy")  # opening a store locks 0.4.0 out
+    with synod.connect(f"file:{copy}") as store:
         withdrawn, *others = synod.Metadata(store).aliases()
     run_cli(sources, "md", "alias", withdrawn, "--remove", "--endpoints", url)  # which leaves no history
     with synod.connect(url) as store:
@@ -95,22 +96,7 @@ def test_a_backup_that_0_4_0_has_restored_adds_nothing_and_undoes_nothing(tmp_pa
         assert (objects_of(md), list(md.aliases()), md.check_files().faults) == (before, others, [])
 
 
-@pytest.mark.parametrize(
-    "release",
-    first_and_last(
-        [
-            LAST_AT_BASE_LEVEL,
-            LAST_AT_LEVEL_3,
-            LAST_AT_LEVEL_4,
-            LAST_AT_LEVEL_5,
-            LAST_AT_LEVEL_6,
-            RELEASE_0_8,
-            RELEASE_0_9,
-            RELEASE_0_10,
-        ]
-    ),
-)
-def test_a_release_imports_a_current_export_whose_objects_are_then_recognized(tmp_path, release):
+def test_the_last_release_imports_a_current_export_whose_objects_are_then_recognized(tmp_path):
     url, file = f"file:{tmp_path}/store", tmp_path / "export.jsonl"
     with synod.connect("memory:") as source:
         md = synod.Metadata(source)
@@ -119,9 +105,7 @@ def test_a_release_imports_a_current_export_whose_objects_are_then_recognized(tm
             md.log_metrics(md.put_execution("Train"), {"loss": [(0, 1.0)]})
         with file.open("wb") as target:
             source.call(lambda inner: write_lines(export(AsyncMetadata(inner)), target))
-    if release == LAST_AT_BASE_LEVEL:  # it reads only its own format, and these records need no more
-        file.write_text(file.read_text().replace('"version":2', '"version":1', 1))
-    run_cli(released_sources(tmp_path / "release", release), "md", "import", file, "--endpoints", url)
+    run_cli(released_sources(tmp_path / "release"), "md", "import", file, "--endpoints", url)
     with synod.connect(url) as store:
         report = store.call(lambda inner: import_records(AsyncMetadata(inner), read_lines(file)))
         assert (+report.added, report.there["executions"], report.there["points"]) == ({}, 3, 3)

@@ -29,7 +29,7 @@ from tests.support.loop_shapes import (
     requeued,
     without,
 )
-from tests.support.releases import LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, PREVIOUS, environment_of, released_sources
+from tests.support.releases import PREVIOUS, environment_of, released_sources
 from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.runs.scores.best_checkpoint_support import BEST, command, contents, save  # noqa: F401 - a fixture
 
@@ -107,19 +107,6 @@ def test_a_value_of_weights_that_were_never_saved_displaces_no_version(job, tmp_
     md = play(job.store, calls + KILL, tmp_path / "weights", offline=offline)
     md.prune(md.find("synod.run").items[0], pattern="net", **RETENTION)
     assert best_epoch(calls) in epochs(md)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(1200)
-@pytest.mark.parametrize("release", [LAST_AT_LEVEL_5, LAST_AT_LEVEL_6], ids=["0.6.0", "0.7.0"])
-def test_a_release_ranks_no_further_loop_rightly_except_at_the_cost_of_its_twin(job, tmp_path, release):
-    sources = released_sources(tmp_path / "release", release)
-    command = [sys.executable, shutil.copy(loop_shapes.__file__, sources), "outcomes.json"]
-    subprocess.run(command, cwd=tmp_path, env=environment_of(sources) | {"SYNOD_ENDPOINTS": job.store.url}, check=True)
-    outcomes = json.loads((tmp_path / "outcomes.json").read_bytes())
-    right = {name for name, ways in outcomes.items() if any(each["ranks"] for each in ways)}
-    assert right & QUICK == (QUICK if release == LAST_AT_LEVEL_5 else set())
-    assert [name for name in right if SHAPES[name].twin in {NO_STEP, *right}] == []
 
 
 @pytest.mark.heavy

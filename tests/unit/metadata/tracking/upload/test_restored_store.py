@@ -20,7 +20,7 @@ from synod.metadata.tracking.spooling.records import Input
 from synod.metadata.tracking.upload.losses import GAP_TAG
 from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.integration.console.support import served
-from tests.support.releases import released_sources, run_cli, with_each_older_client
+from tests.support.releases import released_sources, run_cli
 from tests.support.restores import restorable_store
 from tests.support.trainings import wait_until
 
@@ -291,9 +291,8 @@ def test_a_spool_describes_its_run_as_the_store_has_it(store):
 
 
 @pytest.mark.peers
-@with_each_older_client
-def test_a_release_uploads_a_spool_without_registering_its_files_again(store, tmp_path, release):
-    sources = released_sources(tmp_path / "sources", release)
+def test_the_last_release_uploads_a_spool_without_registering_its_files_again(store, tmp_path):
+    sources = released_sources(tmp_path / "sources")
     with synod.start_run("new") as run:
         for number in range(3):
             run.log_artifact(weights(tmp_path, str(number)), "last.pt", keep=1, background=True)
