@@ -154,7 +154,7 @@ def prune_all(destination: str, keep: int, *, as_json: bool) -> None:
 
     with _backup_errors(as_json=as_json):
         backups = CompleteBackups(destination)
-        if not (backups.names() or backups.repository.blob_sizes()):
+        if not backups.names():
             backups.choose(None)  # raises, and names the location
         pruned = prune(backups, None, keep)
     if as_json:

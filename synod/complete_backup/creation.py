@@ -20,7 +20,7 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import PermissionDenied, StorageFull, SynodError
 from replica.storage.snapshots.backup import BackupHeader, BackupReader
 from synod.filestore.digests import Progress
-from synod.filestore.errors import ContentError
+from synod.filestore.errors import ContentError, NoData
 from synod.metadata.backend import Backend
 from synod.metadata.maintenance.file_methods import to_root
 from synod.metadata.maintenance.pin_check import find_pin_mismatches
@@ -36,6 +36,7 @@ from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.backup.creation import SavedFiles, SnapshotWriter
 from synod.metadata.transfer.backup.repository import BackupError
 from synod.metadata.transfer.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
+from synod.metadata.transfer.backup.trace_files import TRACES, trace_part
 
 from .locks import STALE_S, RepositoryLock
 from .scratch import UNREADABLE, file_index, find_stores, scratch_directory
@@ -107,6 +108,8 @@ class CompleteBackup:
         self._allow_missing_external = allow_missing_external
         self._scrub = Scrub(self._repository, scrub_bytes)
         self._report = CompleteReport()
+        self._had_files: dict[str, set[str]] = {}
+        """The objects of which the last snapshot has files, or keeps an earlier one's, by the prefix of their store."""
         self.summary: BackupSummary | None = None
         """Of the keys, once they are read; also if the backup has failed afterwards."""
 
@@ -176,17 +179,22 @@ class CompleteBackup:
 
     def _read_last_snapshot(self) -> tuple[dict[str, str], set[str]]:
         """Return the digests that it has for files whose store lacks them, and all its blobs."""
-        if (names := self._backups.names()) and not self._verify:
-            with suppress(ContentError):
+        digests, blobs = dict[str, str](), set[str]()
+        if names := self._backups.names():
+            try:
                 snapshot = self._backups.read(names[-1])
-                parts = [part for store in snapshot.stores for part in store.catalog]
-                digests, blobs = dict[str, str](), {*snapshot.keys, *parts}
-                for entry in self._backups.catalog(parts):
-                    digests |= {file.stamp: file.digest for file in entry.files if file.stamp}
-                    blobs.update(file.digest for file in entry.files)
-                return digests, blobs
-            self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
-        return {}, set()
+                blobs.update(snapshot.keys)
+                for store in snapshot.stores:
+                    blobs.update(store.catalog)
+                    had_files = self._had_files[store.prefix] = set(store.incomplete)
+                    for entry in self._backups.catalog(store.catalog):
+                        digests |= {file.stamp: file.digest for file in entry.files if file.stamp}
+                        blobs.update(file.digest for file in entry.files)
+                        if entry.files:
+                            had_files.add(trace_part(entry.path) if entry.object == TRACES else entry.object)
+            except (BackupError, NoData):
+                self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
+        return ({}, set()) if self._verify else (digests, blobs)
 
     def _write_pinned(
         self, file: Path, write_keys: Callable[..., BackupSummary], store: Store | None, pins: ExitStack
@@ -273,6 +281,7 @@ class CompleteBackup:
         required = [root, record.root or root, *self._included]
         gaps = [gap for gap in saved.gaps if not gap.problem or all(path_in(top, gap.uri) is None for top in required)]
         external = {gap.problem for gap in gaps if gap.problem}.difference(rewritten)
+        gaps += [gap for gap in saved.gaps if str(gap.object) in self._had_files.get(prefix, ())]
         allowed = set(rewritten)
         if self._allow_missing_external:
             allowed |= external
@@ -302,7 +311,7 @@ class CompleteBackup:
         writer = SnapshotWriter(metadata, self._repository, roots, access.options, verify=self._verify)
         try:
             await metadata.backend.db.open()
-            return await writer.save_all_files(revision, digests, self._progress)
+            return await writer.save_all_files(revision, digests, self._had_files.get(prefix, ()), self._progress)
         except ContentError:
             raise
         except UNREADABLE as error:  # one team's keys must not keep the others from being backed up

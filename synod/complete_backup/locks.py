@@ -65,6 +65,7 @@ class RepositoryLock:
     def wait_for_pruning(self) -> None:
         """Return when no pruning runs. None starts while this lock is held."""
         while "prune" in self.others():
+            self.check()  # otherwise its time stands still, and the other lock never becomes stale
             sleep(POLL_S)
 
     def check(self) -> None:

@@ -1,4 +1,8 @@
-"""Removal of old complete backups: first their snapshots, and then the blobs that no snapshot needs."""
+"""Removal of old complete backups: first their snapshots, and then the blobs that no snapshot needs.
+
+A blob is garbage only on this evidence: the listing of the locks has this process's lock and no other, the listing of
+the snapshots has the newest one, and every snapshot and catalog that stays was read and matches its checksum.
+"""
 
 from __future__ import annotations
 
@@ -34,21 +38,22 @@ def prune(backups: CompleteBackups, newest: str | None, keep: int) -> PruneRepor
     ``newest`` is the one that a backup has just added, or None for the newest of all. No free space is needed.
 
     As for backup files, only a snapshot of the same cluster and kind, at no later revision, is a predecessor. The last
-    one that has all its files stays in any case, and so does the last copy of a file outside the artifact root that
-    an object still names. An interrupted pruning leaves only blobs, which the next removes.
+    one that has all its files stays in any case, and so does the last copy of a file that later backups lack,
+    while its object exists. An interrupted pruning leaves only blobs, which the next removes.
     """
     with RepositoryLock(backups.repository, "prune") as lock:
         if lock.others():
             return PruneReport(postponed=True)
         names = backups.names()
+        if not names or names[-1] < (newest or ""):
+            lacking = f"the new snapshot {newest}" if newest else "any snapshot"
+            raise BackupError(f"nothing was pruned: the listing of {backups.repository.uri} lacks {lacking}")
         if newest is not None and newest not in names:  # a later backup has pruned meanwhile
             return PruneReport()
         try:
             snapshots = {name: backups.read(name) for name in names}
-            surplus, last_copies = list[str](), list[str]()
-            if names:
-                surplus = _find_surplus(snapshots, newest or names[-1], keep)
-                last_copies = _find_last_copies(backups, snapshots, newest or names[-1], surplus)
+            surplus = _find_surplus(snapshots, newest or names[-1], keep)
+            last_copies = _find_last_copies(backups, snapshots, newest or names[-1], surplus)
             if surplus and newest is None:
                 _require_intact(backups, snapshots[names[-1]], names[-1])
             surplus = [name for name in surplus if name not in last_copies]
@@ -70,7 +75,7 @@ def make_space(backups: CompleteBackups, failed: BackupSummary, keep: int) -> Pr
     Only the line that this backup would have continued is pruned. So a cluster that came back empty removes nothing.
     """
     names = backups.names()
-    if names and not _precedes(backups.read(names[-1]), failed):
+    if not names or not _precedes(backups.read(names[-1]), failed):
         return PruneReport()
     return prune(backups, None, keep)
 

@@ -27,7 +27,7 @@ from replica.kv import artifact_roots
 from replica.kv.operations import KeyValue
 from replica.storage.data_directory import base_name
 from replica.storage.snapshots.backup import FRAME_KEYS_MAX, BackupFooter, BackupHeader, BackupWriter
-from synod.filestore.errors import ContentError
+from synod.filestore.errors import NoData
 from synod.metadata.assets.stored_files import StorageOptions, describe_empty_models
 from synod.metadata.storage.file_paths import hash_path, to_location
 from synod.metadata.transfer.backup.repository import BackupError, CatalogEntry, Digest, Repository
@@ -192,8 +192,8 @@ class CompleteBackups:
         for earlier in reversed(names[:-1]):
             try:
                 header = self.read(earlier).header
-            except ContentError:
-                continue  # a damaged snapshot could not be restored instead
+            except (BackupError, NoData):
+                continue  # a damaged or pruned snapshot could not be restored instead
             _require_superseded(earlier, header, names[-1], newest)
         return names[-1]
 

@@ -21,6 +21,16 @@ class NoData(ContentError, LookupError):
     """The version has no URI, or nothing exists at it."""
 
 
+class NoBucket(ContentError, OSError):
+    """A bucket or container does not exist. Unlike `NoData`, this says nothing about any one file."""
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(bucket)
+
+    def __str__(self) -> str:
+        return f"the bucket {self.args[0]!r} does not exist: check its name and the endpoint, or create it first"
+
+
 class NotATable(ContentError, ValueError):
     """A file cannot be read as a table. The message gives the location, the cause and the remedy."""
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from replica.files.atomic_files import AtomicFile
 from synod.filestore.digests import ProgressMeter, for_each, matches, metered
-from synod.filestore.errors import Changed, ContentError, NoData, WriteFailed
+from synod.filestore.errors import Changed, ContentError, NoBucket, NoData, WriteFailed
 from synod.filestore.files import File
 from synod.filestore.remote import put_file, remove_file
 from synod.filestore.sources import Source, is_web
@@ -87,6 +87,8 @@ def _is_present(target: Source, file: File, *, owned: bool) -> bool:
         if is_web(target.uri):
             raise
         return False
+    except NoBucket as error:
+        raise WriteFailed(f"cannot write {target.uri}: {error}") from None
     if not present and not owned:
         raise Changed(f"another file is at {target.uri}, and other versions may use it: choose another URI")
     return present

@@ -10,14 +10,17 @@ import io
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from synod.filestore.digests import for_each
-from synod.filestore.errors import AccessDenied, NoData, WriteFailed
+from synod.filestore.errors import AccessDenied, NoBucket, NoData, WriteFailed
 from synod.filestore.sources import REQUEST_BYTES, Source
 
 Info: TypeAlias = dict[str, Any]
 """The ``name``, ``type`` and ``size`` of a file or directory, and whatever else its driver reports."""
+
+_UNCHECKED_BUCKETS: Final = ("abfs://", "abfss://", "az://", "gcs://", "gs://")
+"""Their drivers list a missing bucket as an empty one."""
 
 
 def stat(source: Source) -> Info:
@@ -27,14 +30,14 @@ def stat(source: Source) -> Info:
 
 
 def require_bucket(source: Source) -> None:
-    """Raise `NoData` if a location's bucket or container does not exist."""
+    """Raise `NoBucket` if a location's bucket or container does not exist."""
     system, path = source.filesystem()
     bucket = path.partition("/")[0]
     try:
         with suppress(AccessDenied):  # a credential may be limited to a prefix
             source.retry(lambda: system.info(bucket))
     except NoData:
-        raise NoData(f"the bucket {bucket!r} of {source.uri} does not exist: create it first") from None
+        raise NoBucket(bucket) from None
 
 
 def list_directory(directory: Source) -> list[Info]:
@@ -148,7 +151,9 @@ def _find(source: Source, *, directories: bool) -> dict[str, Info]:
         if not isinstance(found, dict):  # adlfs ignores `detail` for a file
             return {top: stat(source)}
     except NoData:
-        return {}
+        found = {}
+    if not found and source.console is None and source.uri.startswith(_UNCHECKED_BUCKETS):
+        require_bucket(source)
     return {name: info for name, info in found.items() if not top or f"{name}/".startswith(f"{top}/")}
 
 
@@ -156,6 +161,8 @@ def _write(target: Source, write: Callable[[Any, str], object]) -> None:
     system, path = target.filesystem()
     try:
         target.retry(lambda: write(system, path))
+    except NoBucket as error:
+        raise WriteFailed(f"cannot write {target.uri}: {error}") from None
     except NoData:  # SFTP and the like need the directory first
         top = path[: path.find("/", 1)]
         if not target.retry(lambda: system.exists(top)):  # makedirs would create a mistyped bucket

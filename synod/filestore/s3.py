@@ -2,6 +2,10 @@
 
 S3 accepts 10,000 parts, so the parts of a large file are large too. s3fs holds ten of them in memory for each file.
 Here they are streamed from disk.
+
+s3fs takes every 404 for a missing file. But S3 lists an empty prefix with 200, and names a missing key in its response.
+Any other 404 is a missing bucket, or comes from a gateway without a route. Here it is an error, so that no caller
+deletes or forgets something because of it.
 """
 
 from __future__ import annotations
@@ -10,14 +14,18 @@ import asyncio
 import io
 import mimetypes
 import os
+import re
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, BinaryIO, Final
 
+from fsspec.asyn import sync_wrapper
 from fsspec.callbacks import NoOpCallback
 from s3fs import S3FileSystem
 
-from synod.filestore.errors import Changed, WriteFailed
+from synod.filestore.errors import Changed, NoBucket, WriteFailed
 
 SINGLE_PUT_BYTES_MAX: Final = 4 << 20
 PART_BYTES_MIN: Final = 16 << 20
@@ -30,6 +38,12 @@ RANGE_BYTES: Final = 8 << 20
 REQUESTS_PER_TRANSFER: Final = 8
 CHUNK_BYTES: Final = 1 << 20
 
+STALL_TIMEOUTS: Final = 3
+"""An upload is given up after this many read timeouts in which the server has taken none of its body."""
+
+_ABSENCE_CODES: Final = frozenset({"NoSuchKey", "NoSuchUpload", "NoSuchVersion"})
+_SIGNED_REGION: Final = re.compile(r"/\d{8}/([^/]+)/s3/aws4_request")
+
 
 def part_size(file_bytes: int) -> int:
     """Return the size of the parts of a multipart upload. Raises `WriteFailed` if S3 cannot hold the file."""
@@ -41,6 +55,9 @@ def part_size(file_bytes: int) -> int:
 class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
     """fsspec derives the blocking ``put_file`` and ``cat_file`` from the coroutines that this class overrides."""
 
+    retries = 1
+    """botocore and `Source.retry` both retry. With five attempts here too, a silent server would cost half an hour."""
+
     def split_path(self, path: str) -> tuple[str, str, None]:
         """Return the bucket and the key. ``?versionId=`` is part of the key."""
         bucket, key, _ = super().split_path(path.replace("?", "\0"))
@@ -50,6 +67,73 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
         """Remove an empty directory. Servers that are built on a file system, such as SeaweedFS, keep listing it."""
         bucket, key, _ = self.split_path(path.rstrip("/"))
         self.call_s3("delete_object", Bucket=bucket, Key=f"{key}/")
+
+    async def find_region(self, bucket: str) -> str | None:
+        """Return the region in which a bucket accepts signatures, to which botocore redirects an ordinary request."""
+        await self.set_session()
+        events, regions = (await self.get_s3(bucket)).meta.events, list[str]()
+
+        def note_region(request: Any, **_event: object) -> None:
+            if bucket in request.url:
+                regions.extend(_SIGNED_REGION.findall(str(request.headers.get("Authorization"))))
+
+        events.register("before-send.s3.HeadBucket", note_region)
+        try:
+            with suppress(PermissionError):  # a credential may be limited to a prefix; the redirect comes first
+                await self._call_s3("head_bucket", Bucket=bucket)
+        finally:
+            events.unregister("before-send.s3.HeadBucket", note_region)
+        return regions[-1] if regions else None
+
+    async def _call_s3(self, method: str, *defaults: Any, **params: Any) -> Any:
+        try:
+            if "Body" in params:
+                return await self._upload(method, defaults, params)
+            return await super()._call_s3(method, *defaults, **params)
+        except FileNotFoundError as error:
+            if (response := getattr(error.__cause__, "response", None)) is None:  # a local file, such as a CA's
+                raise
+            code, is_from_s3 = response["Error"].get("Code"), bool(response["ResponseMetadata"].get("RequestId"))
+            if code == "NoSuchBucket" or (method == "head_bucket" and is_from_s3):
+                raise NoBucket(params["Bucket"]) from None
+            if code in _ABSENCE_CODES and "Key" in params:
+                raise
+            # The response to HEAD has no body. After S3's own 404, s3fs lists the name, which finds a missing bucket.
+            if method == "head_object" and (is_from_s3 or await self._is_absent(defaults, params)):
+                raise
+            raise ConnectionError(f"HTTP 404 for {method}, which names no missing key") from None
+
+    call_s3 = sync_wrapper(_call_s3)
+
+    async def _is_absent(self, defaults: tuple[Any, ...], params: dict[str, Any]) -> bool:
+        """Return True if the server says in the response to GET that a key does not exist."""
+        try:
+            (await self._call_s3("get_object", *defaults, **params))["Body"].close()
+        except FileNotFoundError:
+            return True
+        return False
+
+    @cached_property
+    def _connections(self) -> asyncio.Semaphore:
+        """Uploads wait here for a connection of botocore's pool, where the wait would count as a stall."""
+        return asyncio.Semaphore(self.config_kwargs.get("max_pool_connections", 10))
+
+    async def _upload(self, method: str, defaults: tuple[Any, ...], params: dict[str, Any]) -> Any:
+        """Make a request with a body. Raises `TimeoutError` if it stalls: aiohttp's timeout starts after the body."""
+        body = params["Body"]
+        if isinstance(body, bytes | bytearray):
+            body = _FilePart(io.BytesIO(body), 0, len(body))
+        stall_s = STALL_TIMEOUTS * (self.config_kwargs.get("read_timeout") or self.read_timeout)
+        async with self._connections:
+            body.seek(0)
+            request = asyncio.ensure_future(super()._call_s3(method, *defaults, **params | {"Body": body}))
+            try:
+                while (left_s := body.used_at + stall_s - time.monotonic()) > 0:
+                    if (await asyncio.wait([request], timeout=left_s))[0]:
+                        return request.result()
+            finally:
+                request.cancel()
+        raise TimeoutError(f"the upload made no progress for {stall_s:g} s")
 
     async def _cat_file(
         self, path: str, version_id: str | None = None, start: int | None = None, end: int | None = None, **options: Any
@@ -91,8 +175,6 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
 
         async def send(offset: int) -> None:
             number, length = offset // part_bytes + 1, min(part_bytes, size - offset)
-            events = (await self.get_s3(bucket)).meta.events
-            events.register("provide-client-params.s3.UploadPart", _rewind, unique_id="synod-rewind")
             with open(lpath, "rb") as file, _FilePart(file, offset, length) as body:  # noqa: ASYNC230 - as s3fs does
                 etags[number] = (await self._call_s3("upload_part", PartNumber=number, Body=body, **upload))["ETag"]
             if body.truncated:
@@ -116,6 +198,8 @@ class _FilePart(io.RawIOBase):
     def __init__(self, file: BinaryIO, start: int, length: int) -> None:
         self._file, self._start, self._length = file, start, length
         self._position = 0
+        self.used_at = time.monotonic()
+        """When the request last read or rewound it."""
         self.truncated = False
         """The file ended early, and zeros were sent instead: the server would wait for the rest of a short body."""
 
@@ -127,6 +211,7 @@ class _FilePart(io.RawIOBase):
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         self._position = offset + {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._length}[whence]
+        self.used_at = time.monotonic()
         return self._position
 
     def read(self, size: int | None = -1, /) -> bytes:
@@ -134,15 +219,9 @@ class _FilePart(io.RawIOBase):
         size = remaining if size is None or size < 0 else min(size, remaining)
         self._file.seek(self._start + self._position)
         chunk = self._file.read(size)
-        self._position += size
+        self._position, self.used_at = self._position + size, time.monotonic()
         self.truncated |= len(chunk) < size
         return chunk.ljust(size, b"\0")
-
-
-def _rewind(params: dict[str, Any], **_event: object) -> None:
-    """Rewind a part before each attempt. s3fs retries with the same body, and would store only its unread rest."""
-    if isinstance(body := params.get("Body"), _FilePart):
-        body.seek(0)
 
 
 async def _for_each(request: Callable[[int], Awaitable[None]], offsets: range) -> None:

@@ -1,9 +1,10 @@
-"""Mocks of Azure Blob Storage and Google Cloud Storage, and a proxy to S3, which all can refuse requests.
+"""Mocks of S3, Azure Blob Storage and Google Cloud Storage, and a proxy to S3, which all can refuse requests.
 
-The mocks answer the requests of the real adlfs and gcsfs. They check no signature. All pages are short.
+The mocks answer the requests of the real s3fs, adlfs and gcsfs. They check no signature. All pages are short.
 """
 
 import base64
+import hashlib
 import http.client
 import http.server
 import json
@@ -16,6 +17,8 @@ from email.utils import formatdate
 from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from xml.sax.saxutils import escape
+
+import pytest
 
 from tests.support.s3 import BUCKET
 
@@ -44,7 +47,10 @@ class Blob(NamedTuple):
 
 
 class ObjectServer(http.server.ThreadingHTTPServer):
-    """Serves a service on loopback. ``refuse`` maps a request to the status that it gets instead, or to None."""
+    """Serves a service on loopback. ``refuse`` maps a request to the status that it gets instead, or to None.
+
+    A request that ``ignore`` selects gets no response, not even ``100 Continue``, and its body is not read.
+    """
 
     daemon_threads = True
     request_queue_size = 128
@@ -52,10 +58,12 @@ class ObjectServer(http.server.ThreadingHTTPServer):
     def __init__(self, service):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.service, self.url = service, f"http://127.0.0.1:{self.server_port}"
-        self.refuse = lambda _request: None
+        self.refuse = self.ignore = lambda _request: None
+        self.closed = threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def close(self):
+        self.closed.set()
         self.shutdown()
         self.server_close()
 
@@ -67,8 +75,18 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
+    def handle_expect_100(self):
+        return True  # `respond` does
+
     def respond(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.server.ignore(Request(self.command, self.path, self.headers, b"")):
+            self.close_connection = self.server.closed.wait()
+            return
+        if self.headers.get("Expect"):
+            super().handle_expect_100()
+        body = self.rfile.read(length := int(self.headers.get("Content-Length", 0)))
+        if len(body) < length:  # the client has given up
+            return
         request, service = Request(self.command, self.path, self.headers, body), self.server.service
         refusal = self.server.refuse(request)
         status, headers, content = service.error(refusal) if refusal else service.respond(request)
@@ -143,6 +161,84 @@ class _Bucket:
         if start >= end:
             return self.error(416)
         return 206, headers | {"Content-Range": f"bytes {start}-{end - 1}/{len(content)}"}, content[start:end]
+
+
+class S3Bucket(_Bucket):
+    """The bucket `BUCKET`. A refusal with 404 is that of a gateway without a route, and so is not in S3's format."""
+
+    def __init__(self):
+        super().__init__()
+        self.exists, self.region = True, "us-east-1"
+
+    @staticmethod
+    def configure(monkeypatch, url, **config):
+        """Direct s3fs to a mock, with one attempt of botocore for each request."""
+        config = {"retries": {"max_attempts": 0}, "proxies": {}, **config}
+        options = {"endpoint_url": url, "key": "dummy", "secret": "dummy", "config_kwargs": config}
+        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", options)
+
+    def error(self, status):
+        if status == 404:
+            return status, {}, b"no route\n"
+        return self._error(status, {403: "AccessDenied", 416: "InvalidRange", 500: "InternalError"}[status])
+
+    def _error(self, status, code):
+        headers = {"x-amz-request-id": "1"} | ({"x-amz-bucket-region": self.region} if status == 400 else {})
+        return status, headers, f"<Error><Code>{code}</Code><Region>{self.region}</Region></Error>".encode()
+
+    def respond(self, request):
+        (_, bucket, name), query = (*request.path.split("/", 2), "")[:3], request.query
+        if bucket != BUCKET or not self.exists:
+            return self._error(404, "NoSuchBucket")
+        if f"/{self.region}/s3/" not in request.headers.get("Authorization", query.get("X-Amz-Credential", "")):
+            return self._error(400, "AuthorizationHeaderMalformed")
+        if not name:
+            return 200, {}, self._list(query)
+        if request.method == "POST" or "uploadId" in query:
+            return self._upload_in_parts(name, request)
+        if request.method == "PUT":
+            self.put(name, request.body)
+            return 200, {"ETag": _etag(request.body)}, b""
+        if request.method == "DELETE":
+            self.blobs.pop(name, None)
+            return 204, {}, b""
+        if (blob := self.blobs.get(name)) is None:
+            return self._error(404, "NoSuchKey")
+        headers = {"ETag": _etag(blob.content), "Last-Modified": formatdate(blob.written_s, usegmt=True)}
+        return self._read(blob.content, request.headers.get("Range"), headers)
+
+    def _list(self, query):
+        page, token = self._page(
+            query.get("prefix", ""), query.get("delimiter"), query.get("continuation-token", ""), query.get("max-keys")
+        )
+        items = [
+            f"<CommonPrefixes><Prefix>{escape(name)}</Prefix></CommonPrefixes>"
+            if blob is None
+            else f"<Contents><Key>{escape(name)}</Key><Size>{len(blob.content)}</Size>"
+            f"<ETag>{_etag(blob.content)}</ETag>"
+            f"<LastModified>{datetime.fromtimestamp(int(blob.written_s), UTC).isoformat()}</LastModified></Contents>"
+            for name, blob in page
+        ]
+        more = f"<IsTruncated>true</IsTruncated><NextContinuationToken>{token}</NextContinuationToken>" if token else ""
+        return f"<ListBucketResult>{''.join(items)}{more}</ListBucketResult>".encode()
+
+    def _upload_in_parts(self, name, request):
+        if (upload := request.query.get("uploadId")) is None:
+            self._parts[upload := os.urandom(8).hex()] = {}
+            return 200, {}, f"<Result><UploadId>{upload}</UploadId></Result>".encode()
+        if upload not in self._parts:
+            return self._error(404, "NoSuchUpload")
+        if request.method == "PUT":
+            self._parts[upload][int(request.query["partNumber"])] = request.body
+            return 200, {"ETag": _etag(request.body)}, b""
+        parts = self._parts.pop(upload)
+        if request.method == "POST":
+            self.put(name, b"".join(parts[number] for number in sorted(parts)))
+        return 200, {}, b"<Result></Result>"
+
+
+def _etag(content):
+    return f'"{hashlib.sha256(content).hexdigest()[:32]}"'
 
 
 class AzureBlobs(_Bucket):

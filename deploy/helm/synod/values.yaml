@@ -174,6 +174,8 @@ gc:
 
 # The jobs, and the pod in which administrators run commands.
 jobs:
+  # A backup, rehearsal or garbage collection is stopped after this long, since the next one waits for it.
+  deadlineSeconds: 21600
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 4Gi}

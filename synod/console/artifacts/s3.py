@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final
 
 from fsspec.asyn import sync
@@ -113,16 +114,28 @@ class S3Transfers:
             if times and time.time() - max(times).timestamp() > ABANDONED_AFTER_S:
                 self.abort(upload["Key"].removeprefix(self._prefix), upload["UploadId"])
 
+    @cached_property
+    def _regional_system(self) -> Any:
+        """The driver for the bucket's region. botocore presigns for the configured one, often a mere default."""
+        region = self._source.retry(lambda: sync(self._system.loop, self._system.find_region, self._bucket))
+        if region is None:
+            return self._system
+        options = self._system.storage_options
+        client_options = {**(options.get("client_kwargs") or {}), "region_name": region}
+        return type(self._system)(**options | {"client_kwargs": client_options})
+
     def _presign(self, method: str, path: str, lifetime_s: int, **params: object) -> str:
+        system = self._regional_system
+
         async def sign() -> Any:
-            await self._system.set_session()
-            client = await self._system.get_s3(self._bucket)
+            await system.set_session()
+            client = await system.get_s3(self._bucket)
             for event in ("choose-signer.s3.GetObject", "choose-signer.s3.UploadPart"):
                 client.meta.events.register(event, _choose_version_4, unique_id=event)
             target = {"Bucket": self._bucket, "Key": self._prefix + path}
             return await client.generate_presigned_url(method, Params=target | params, ExpiresIn=lifetime_s)
 
-        return str(sync(self._system.loop, sign))
+        return str(sync(system.loop, sign))
 
     def _call(self, method: str, **params: object) -> Any:
         def attempt() -> Any:

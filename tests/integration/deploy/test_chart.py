@@ -330,6 +330,11 @@ def test_a_copy_a_package_and_a_dependency_render_the_same(tmp_path):
     assert both["Service/synod"]["spec"]["selector"] != both["Service/synod-staging"]["spec"]["selector"]
 
 
+def test_every_scheduled_job_has_a_deadline():
+    jobs = [each for name, each in render(GIVEN, "jobs.deadlineSeconds=7200").items() if name.startswith("CronJob/")]
+    assert [job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] for job in jobs] == [7200] * 3
+
+
 def test_the_alerts_are_the_shipped_ones_and_select_the_monitors_jobs():
     rendered = render(
         GIVEN, "monitoring.podMonitors=true,monitoring.alerts=true,monitoring.job=ml,monitoring.labels.a=b"

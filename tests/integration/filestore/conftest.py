@@ -67,7 +67,6 @@ def s3_servers(tmp_path_factory):
 def s3(s3_servers, monkeypatch):
     (url, proxy), top = s3_servers, uuid.uuid4().hex
     _configure(monkeypatch, "s3", endpoint_url=proxy.url, config_kwargs={"retries": {"max_attempts": 0}, "proxies": {}})
-    monkeypatch.setattr("s3fs.S3FileSystem.retries", 1)
 
     def files():
         pages = client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix=f"{top}/")

@@ -48,6 +48,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: {{ $.Values.jobs.deadlineSeconds | default 21600 | int }}
       template:
         {{- include "synod.clientPod" (dict "root" $ "component" $component "backups" (ne $component "gc")
           "token" (ne $component "rehearsal" | ternary "jobs-token" "")

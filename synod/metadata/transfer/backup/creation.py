@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import IO, Final, NamedTuple
 
@@ -42,6 +42,7 @@ from synod.metadata.transfer.backup.owners import (
     read_pinned_owners,
 )
 from synod.metadata.transfer.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
+from synod.metadata.transfer.backup.root_health import RootHealth
 from synod.metadata.transfer.backup.saved_views import read_views
 from synod.metadata.transfer.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport
 from synod.metadata.transfer.backup.trace_files import TraceFileSaver
@@ -115,6 +116,8 @@ class SnapshotWriter:
         self._report = BackupReport()
         self._digests: dict[str, str] = {}
         """By `SavedFile.stamp`."""
+        self._had_files: Container[str] = ()
+        self._root = RootHealth(roots[0], options)
         self._saves_foreign = False
         self._pinned: dict[str, Artifact] = {}
         """The copies of pinned versions, by URI."""
@@ -177,12 +180,15 @@ class SnapshotWriter:
         report.copied_bytes = sum(repository.written.values())
         return report
 
-    async def save_all_files(self, revision: int, digests: Mapping[str, str], progress: Progress | None) -> SavedFiles:
+    async def save_all_files(
+        self, revision: int, digests: Mapping[str, str], had_files: Container[str], progress: Progress | None
+    ) -> SavedFiles:
         """Save only files, for a backup that has the keys: also those of traces, and foreign ones, which are marked.
 
-        ``digests`` are those of an earlier backup, by `SavedFile.stamp`.
+        ``digests`` are those of an earlier backup, by `SavedFile.stamp`, and ``had_files`` are the ids of the objects
+        that had files then. If the directory of one is empty now, although no deletion is on record, that is a gap.
         """
-        self._digests, self._saves_foreign = dict(digests), True
+        self._digests, self._had_files, self._saves_foreign = dict(digests), had_files, True
         traces = await open_traces(self._metadata.backend, self._roots[0], self._options)
         saver = TraceFileSaver(traces, self._repository, self._options, digests, verify=self._verify)
         entries = await saver.save(revision)
@@ -237,7 +243,8 @@ class SnapshotWriter:
             if is_pinned(file.source.uri) and artifact is not self._pinned.get(artifact.uri):
                 file = file._replace(size=None, digest="")  # no writer's manifest decides what is restored there
             try:
-                saved = self._save(root, file)
+                with self._root.access(root):
+                    saved = self._save(root, file)
                 if self._saves_foreign:
                     uri = file.source.uri if file.is_manifest else ""
                     saved = replace(saved, uri=uri, is_foreign=file.source.uri in foreign)
@@ -266,14 +273,26 @@ class SnapshotWriter:
                     CatalogEntry(str(artifact.id), root, path, saved[start : start + ENTRY_FILES_MAX])
                     for start in range(0, len(saved) or 1, ENTRY_FILES_MAX)
                 ]
+        if any(entry.files and entry.root == self._roots[0] for entry in entries):
+            await self._require_root()
         return entries
+
+    async def _require_root(self) -> None:
+        """Report an artifact root that is missing or empty, although it must have files."""
+        if problem := await asyncio.to_thread(self._root.check_once):
+            self._report.problems.append(problem)
 
     async def _list_files(
         self, owners: list[Owner], others: AsyncIterator[OwnerBatch] | None
     ) -> tuple[list[Listing], set[str]]:
         """Return the files to save, without the owners that have only problems, and the URIs of foreign files."""
-        found = await map_in_threads(self._list, [artifact for artifact, _ in owners])
+        found = await map_in_threads(self._list, owners)
         listings = [(owner, files) for owner, files in zip(owners, found, strict=True) if files is not None]
+        for (artifact, root), files in listings:
+            if not files and artifact.type == RUN_TYPE and str(artifact.id) in self._had_files:
+                self._gaps.append(Gap(artifact.id, artifact.uri, ""))
+                if root == self._roots[0]:
+                    await self._require_root()
         await self._drop_deleted([(run, files) for (run, _), files in listings if files and run.type == RUN_TYPE])
         foreign = await self._foreign.find(
             [NamedFiles(artifact.uri, root, [file.source for file in files]) for (artifact, root), files in listings],
@@ -290,9 +309,11 @@ class SnapshotWriter:
                 kept.append((owner, own))
         return kept, foreign
 
-    def _list(self, artifact: Artifact) -> list[StoredFile] | None:
+    def _list(self, owner: Owner) -> list[StoredFile] | None:
+        artifact = owner.artifact
         try:
-            return list_stored_files(artifact, self._options)
+            with self._root.access(owner.root):
+                return list_stored_files(artifact, self._options)
         except (ContentError, OSError) as error:
             self._report.problems.append(problem := f"{artifact.label}: {error}")
             self._gaps.append(Gap(artifact.id, listing_location(artifact), problem))
