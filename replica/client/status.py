@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import combinations
 from typing import Final
 
 import msgspec
@@ -89,6 +90,10 @@ WRITES_REFUSED: Final = "the store refuses writes"
 """How a warning begins that concerns the whole cluster."""
 
 
+TWO_HISTORIES: Final = "the replicas have different histories"
+"""How the warning begins that `collect_status` adds if the replicas are not all of one cluster."""
+
+
 def warnings_of(reply: StatusReply) -> tuple[str, ...]:
     """Return the messages of a replica's health problems that are not blocking."""
     return tuple(problem.message for problem in reply.health if not problem.blocking)
@@ -124,6 +129,10 @@ async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str]
     for endpoint in alarms.keys() & answers.keys():
         if not answers[endpoint].reachable:
             answers[endpoint] = msgspec.structs.replace(answers[endpoint], problem=alarms[endpoint])
+    if conflict := _find_conflict(replies):
+        for endpoint, status in answers.items():
+            if status.reachable:
+                answers[endpoint] = msgspec.structs.replace(status, warnings=(conflict, *status.warnings))
     if _all_members_answered(replies):
         # An endpoint of a removed member would otherwise look like a member that is down.
         for endpoint, status in answers.items():
@@ -135,6 +144,18 @@ async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str]
     for status in answers.values():
         unique.setdefault((status.cluster, status.replica) if status.reachable else status.endpoint, status)
     return sorted(unique.values(), key=lambda status: (not status.reachable, status.replica, status.endpoint))
+
+
+def _find_conflict(replies: Sequence[StatusReply]) -> str:
+    """Return a warning if two members are of different clusters, whatever their names. An id never changes its disk."""
+    for one, other in combinations([reply for reply in replies if reply.epoch], 2):
+        pair = f"{TWO_HISTORIES}: replicas {one.replica} and {other.replica}"
+        if one.cluster != other.cluster:
+            return f"{pair} belong to the clusters {one.cluster} and {other.cluster}"
+        for member, disk in sorted(one.disks.items()):
+            if disk and other.disks.get(member, 0) not in {0, disk}:
+                return f"{pair} know replica {member} with different disks, so one of them was started anew"
+    return ""
 
 
 def _all_members_answered(replies: Sequence[StatusReply]) -> bool:

@@ -135,7 +135,8 @@ def open_data(config: NodeConfig) -> Storage:
     except NotFormatted as error:
         raise BadDataDirectory(
             f"{error}: pass --bootstrap for the first start of a new cluster, or --join to be added to a running "
-            "one; a replica that lost its disk must be replaced by one with a new id"
+            "one; a replica that lost its disk must be replaced by one with a new id. In a file or a variable, "
+            "`bootstrap` does not found a cluster of one member"
         ) from error
     except StorageError as error:
         raise to_node_failure(error) from error

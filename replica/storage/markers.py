@@ -12,7 +12,7 @@ class Marker(Enum):
     """A file in the data directory, written by its own replica, with a one-line reason. Methods raise `OSError`."""
 
     ROLLED_BACK = "WENT-BACK"
-    """A peer detected that the directory is an older copy of itself (`replica.storage.rollback`)."""
+    """A peer detected that the directory is an older copy of itself (`replica.storage.rollback`), or a new one."""
     DIVERGED = "OUTVOTED"
     """The state differs from that of a majority of the members (`replica.kv.fingerprints`)."""
 

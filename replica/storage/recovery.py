@@ -351,7 +351,7 @@ def open_storage(
         if reason := Marker.DIVERGED.read(directory.path):
             raise CorruptStorage(f"{directory.path}: {reason}")
         if reason := Marker.ROLLED_BACK.read(directory.path):
-            raise DiskRolledBack(f"{directory.path}: is an older copy of what this disk held: {reason}")
+            raise DiskRolledBack(f"{directory.path}: is an older copy of what this disk held, or replaces it: {reason}")
         snapshots = SnapshotStore(directory.snapshots, directory.identity.cluster)
         states = StateDirectory(directory.state)
         # Check the state and the log in parallel, to shorten a restart.

@@ -67,6 +67,8 @@ class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
     founding_options: dict[str, str] = {}
     peer_address: str = ""
     """Empty if the peer does not know its own address."""
+    recipient_disk: int = 0
+    """A digest of the disk that the peer has on record for this replica; 0 if it has none."""
 
     @property
     def start(self) -> bytes:

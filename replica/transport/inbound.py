@@ -271,6 +271,7 @@ class Inbound:
             feature_level=frame.greeting.feature_level,
             founding_options=dict(frame.greeting.founding_options),
             peer_address=frame.greeting.peer_address,
+            recipient_disk=frame.greeting.recipient_disk,
             protocols=tuple(frame.greeting.protocols),
             release_feature_level=frame.greeting.release_feature_level,
         )

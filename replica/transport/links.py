@@ -120,6 +120,7 @@ class PeerLink:
         flush_soon: Callable[[], None],
         positions: LogPositions,
         frames_received: Callable[[], int],
+        recorded_disk: Callable[[ReplicaId], int],
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
         batching: bool = True,
         tracker: LinkTracker | None = None,
@@ -146,6 +147,7 @@ class PeerLink:
         self._next_connection = next_connection
         self._flush_soon = flush_soon
         self._positions = positions
+        self._recorded_disk = recorded_disk
         self._feature_level = feature_level
         self._frame_target_bytes = FRAME_TARGET_BYTES if batching else 0
         """A frame holds at least one message."""
@@ -470,6 +472,7 @@ class PeerLink:
             protocols=identity.protocols,
             release_feature_level=identity.release_feature_level,
             peer_address=identity.peer_address,
+            recipient_disk=self._recorded_disk(self.peer),
             wants_progress=True,  # a replica of the last release would otherwise report none
         )
 

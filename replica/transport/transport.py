@@ -83,6 +83,7 @@ class Transport:
         services: Callable[[Server], None] = lambda _server: None,
         news: LogPositions | None = None,
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
+        recorded_disk: Callable[[ReplicaId], int] = lambda _peer: 0,
         batching: bool = True,
         monitor: LinkMonitor | None = None,
         clock: Callable[[], float] = time.monotonic,
@@ -93,11 +94,13 @@ class Transport:
         ``news`` holds the log positions that peers exchange to detect rolled-back disks. ``feature_level`` returns the
         cluster's level; peers that do not support it are refused, in both directions. Without ``batching``, each
         message has a frame of its own. A ``monitor`` is told what is in flight, at the times of ``clock``; a large
-        message is then not sent while an identical one is on its way.
+        message is then not sent while an identical one is on its way. ``recorded_disk`` returns the handshake's
+        `PeerHandshake.recipient_disk` for a peer.
         """
         self._monitor = monitor
         self._clock = clock
         self._batching = batching
+        self._recorded_disk = recorded_disk
         self._feature_level = feature_level
         self._positions = news if news is not None else LogPositions()
         self._services = services
@@ -208,6 +211,7 @@ class Transport:
                     flush_soon=self._push_soon,
                     frames_received=lambda: self._inbound.counters.frames,
                     positions=self._positions,
+                    recorded_disk=self._recorded_disk,
                     feature_level=self._feature_level,
                     batching=self._batching,
                     tracker=None if self._monitor is None else self._monitor.tracker(replica),

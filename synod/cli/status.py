@@ -30,11 +30,11 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
     \b
     Exit status:
       0  linearizable commands would be served
-      5  they would not, as far as the replicas that answered know
+      5  they would not, as far as the replicas that answered know, or those have different histories
     """
     import msgspec
 
-    from replica.client.status import WRITES_REFUSED, describe_retention
+    from replica.client.status import TWO_HISTORIES, WRITES_REFUSED, describe_retention
 
     with exit_on_error(as_json=as_json), open_store(timeout_s=timeout_s, **connection) as store:
         replicas = store.status(timeout_s=timeout_s)
@@ -50,7 +50,10 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
         warnings = dict.fromkeys(warning for replica in replicas for warning in replica.warnings)
         for warning in (each for each in warnings if each.startswith(WRITES_REFUSED)):
             click.echo(printable(f"CRITICAL: {warning}; reads and deletions are served"))
-    if not any(replica.ready for replica in replicas):
+    conflicts = {each for replica in replicas for each in replica.warnings if each.startswith(TWO_HISTORIES)}
+    for conflict in conflicts:
+        click.echo(printable(f"CRITICAL: {conflict}; stop the replicas that do not have your data"), err=True)
+    if conflicts or not any(replica.ready for replica in replicas):
         sys.exit(NOT_DONE)
 
 

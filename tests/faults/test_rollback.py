@@ -111,7 +111,7 @@ def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     with pytest.raises(ClusterError, match=rf"rolled back: .*older copy.*`synod member replace {victim}`"):
         cluster.start(victim)
     cluster.stop(observer)
-    with pytest.raises(ClusterError, match=r"is an older copy of what this disk held: .*`synod member replace"):
+    with pytest.raises(ClusterError, match=r"is an older copy of what this disk held.*: .*`synod member replace"):
         cluster.start(victim)  # even with no peer running
 
     cluster.start(observer, wait=False)

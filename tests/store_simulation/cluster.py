@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from contextlib import contextmanager
 from pathlib import Path
 from shutil import copyfile, copytree, rmtree
 
@@ -11,7 +12,7 @@ from replica.gateways import make_gateway
 from replica.gateways.etcd.wait_queues import CLOSE_TIMEOUT_S
 from replica.node.availability import Condition
 from replica.node.config import load_config
-from replica.node.errors import DataDamaged, NotAMember
+from replica.node.errors import BadDataDirectory, DataDamaged, NotAMember, WrongIdentity
 from replica.node.replica import Replica
 from replica.rpc import Channel
 from replica.wire import typed as wire
@@ -51,6 +52,7 @@ class Node:
         """The last one that `Cluster.configuration` has seen here."""
         self.may_be_removed = self.retired = False
         self._starts = 0
+        self._data, self._empty_disk, self._has_flag = None, False, True
 
     def __repr__(self):
         return self.machine.name
@@ -76,20 +78,24 @@ class Node:
     def state(self):
         return self.engine.state.machine
 
-    @property
-    def _data(self):
-        return Path(f"{self}.{self._starts}")
+    @contextmanager
+    def empty_disk(self):
+        """Let the replica find an empty directory, as if its volume were not mounted. It is down before and after."""
+        volume, self._data, self._empty_disk = self._data, None, True
+        yield
+        self._data, self._empty_disk = volume, False
 
-    def start(self):
-        """Start the replica, unless it is up or has left the cluster."""
+    def start(self, *, flag=False):
+        """Start the replica, unless it is up or has left the cluster. ``flag`` repeats that of its first start."""
         if self.retired or (self.process and self.process.alive):
             return
         if not self.machine.powered:
             self.machine.boot()
-        previous = self._data
         self._starts += 1
-        if previous.exists():
+        previous, self._data = self._data, Path(f"{self}.{self._starts}")
+        if previous is not None and previous.exists():
             _move_to_new_inodes(previous, self._data)
+        self._has_flag = flag or self.configuration is None
         self.replica, self._stop = None, asyncio.Event()
         self.process = start_process(self.machine, self._serve).process
 
@@ -130,6 +136,9 @@ class Node:
                 raise replica.failed.result()
         except DataDamaged as error:
             SCHEDULER.fail("durability", error)
+        except (BadDataDirectory, WrongIdentity):
+            if not self._empty_disk:
+                raise
         except NotAMember:
             self.retired = True
             if not self.may_be_removed:
@@ -137,11 +146,10 @@ class Node:
 
     def _load_config(self):
         plan, nodes = self._cluster.plan, self._cluster.nodes
-        known = nodes[: max(self.id, plan.replicas)]
+        known = nodes[: max(self.id, plan.founders)]
         flags = {
             "cluster": "simulation",
             "replica": self.id,
-            "join" if self._joins else "bootstrap": True,
             "data": str(self._data),
             "listen.peer": self.peer_address,
             "listen.client": self.endpoint,
@@ -152,7 +160,10 @@ class Node:
             "storage.log_map_bytes": 1 << 30,
             "storage.state_map_bytes": 1 << 30,
         }
-        return load_config(flags=flags | plan.settings)
+        # The operator passes the flag until the replica has run, and leaves the setting for good.
+        role = "join" if self._joins else "bootstrap"
+        flags |= {role: True} if self._has_flag else {}
+        return load_config(environment={f"SYNOD_{role.upper()}": "true"}, flags=flags | plan.settings)
 
 
 def _move_to_new_inodes(source, target):
@@ -184,12 +195,17 @@ class Cluster:
         self.further_endpoints = []
         """Replicas that etcd's clients call although they are no members."""
         self._sites = {}
-        self.nodes = [Node(self, number, joins=False) for number in range(1, plan.replicas + 1)]
+        self.nodes = [Node(self, number, joins=False) for number in range(1, plan.founders + 1)]
 
     async def start(self, users=()):
         for node in self.nodes:
             node.start()
         await self.wait_until_ready()
+        while len(self.nodes) < self.plan.replicas:
+            node = self.add_node()
+            addresses = {"peer_address": node.peer_address, "client_address": node.endpoint}
+            await (self.leader or self.nodes[0]).admin("ReplaceMember", add=node.id, **addresses)
+            await self.wait_until_ready()
         if self.plan.authentication:
             async with self.connect(user="") as store:
                 await enable_authentication(store, users)

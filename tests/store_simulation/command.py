@@ -81,6 +81,7 @@ def _serve(verbose):
 @_list_option("--operations", OPERATIONS)
 @_list_option("--workloads", WORKLOADS, may_be_empty=False)
 @click.option("--sickness", type=click.Choice(LAST_PHASES), help="What befalls one member, or all, after the faults.")
+@click.option("--grown", type=bool, help="Whether the cluster grows from one member.")
 @click.option("--plant", type=click.Choice(list(BUGS)), help="A bug that the checks should find.")
 def main(seeds, *, serve, jobs, verbose, exit_first, **options):
     """Simulate the whole store for SEEDS: one number, or FIRST:END."""

@@ -8,6 +8,9 @@ PROTOCOLS = ("multipaxos", "raft", "bodega", "fpaxos", "pigpaxos", "mencius", "s
 ROTATION = (*PROTOCOLS, "raft", "bodega", "multipaxos", "raft", "multipaxos", "raft")
 """Consecutive seeds take these in turn."""
 
+FIXED_MEMBERS = ("chain", "craq")
+"""These cannot grow from one member."""
+
 READ_LEASES = {"raft": "lease_s=0.35", "chain": "view_lease_s=0.6", "craq": "view_lease_s=0.6"}
 
 DRIFT = 0.045
@@ -25,6 +28,8 @@ class Plan:
     protocol: str = "multipaxos"
     options: str = ""
     replicas: int = 3
+    grown: bool = False
+    """One replica founds the cluster, and the others join it."""
     delay_s: float = 0.0002
     """One way between sites, of which there are three."""
     sync_s: float = 0.0005
@@ -32,6 +37,10 @@ class Plan:
     """A clock runs right, or fast or slow by this share."""
     authentication: bool = False
     settings: dict = field(default_factory=dict)
+
+    @property
+    def founders(self):
+        return 1 if self.grown else self.replicas
 
 
 def draw_plan(random, protocol, needs=()):

@@ -36,6 +36,8 @@ from replica.node.administration.planning import ChangePlanner
 from replica.node.availability import Condition
 from replica.node.clients.callers import Caller
 from replica.node.cluster import peer_reports
+from replica.node.cluster.host import PeerHost
+from replica.node.config import loading
 from replica.node.leader.lease_expiry import LeaseExpiry
 from replica.storage.log import log, wal
 from replica.transport.links import PeerLink
@@ -324,3 +326,9 @@ def missing_key_satisfies_every_comparison():
     @_override(evaluation)
     def compare(original, condition, item):
         return item is None or original(condition, item)
+
+
+@_bug("empty disks", "Counter", seconds=1, grown=True)
+def wiped_founder_founds_the_cluster_again():
+    loading._would_found_again = lambda *_: False
+    PeerHost._is_superseded = lambda *_: False

@@ -4,13 +4,15 @@ A seed uses only a few kinds of faults, commands and workloads, so that each occ
 """
 
 import asyncio
+from dataclasses import replace
 from random import Random
 
 from .cluster import Cluster, eventually
+from .empty_disks import check_empty_disk
 from .nemesis import FAULTS, Nemesis
 from .operations import OPERATIONS, Operator
 from .paused_renewals import check_paused_renewals
-from .plan import ROTATION, draw_plan
+from .plan import FIXED_MEMBERS, ROTATION, draw_plan
 from .progress import ProgressChecker
 from .sickness import SICKNESSES, check_sick_member, may_be_sick
 from .workloads import WORKLOADS
@@ -23,12 +25,15 @@ from .world.scheduler import SCHEDULER
 FAULTS_S = 8.0
 SICKNESS_SHARE = 0.3
 LAST_PHASES = (*SICKNESSES, "pause")
+GROWN_SHARE = 0.2
+EMPTY_DISK_SHARE = 0.2
+"""Of the seeds whose cluster has not grown from one member. All the others end with that check."""
 RETRANSMISSION_S = 2.0
 """For about this long after a partition, TCP may still deliver what was sent during it."""
 
 
 async def run_seed(
-    seed, *, seconds=FAULTS_S, protocol=None, faults=None, operations=None, workloads=None, sickness=None
+    seed, *, seconds=FAULTS_S, protocol=None, faults=None, operations=None, workloads=None, sickness=None, grown=None
 ):
     """Return the run's statistics. A keyword argument replaces what the seed would choose."""
 
@@ -46,7 +51,10 @@ async def run_seed(
     workloads = choose(workloads, WORKLOADS, 2, 4)
     needs = {need for name in workloads for need in WORKLOADS[name].needs}
     needs |= {"pause": {"rate limit"}, "stall": {"sync thread"}}.get(sickness, set())
-    cluster = Cluster(draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs))
+    plan = draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs)
+    if grown is None:
+        grown = plan.protocol not in FIXED_MEMBERS and stream("grown").random() < GROWN_SHARE
+    cluster = Cluster(replace(plan, grown=grown))
     SCHEDULER.log(f"PLAN {cluster.plan} {faults} {operations} {workloads}")
     await cluster.start(dict.fromkeys(["Probe", "EtcdProbe", *workloads]))
 
@@ -76,6 +84,8 @@ async def run_seed(
         await _finish(repeating)
     await _verify(cluster, [client.workload for client in probes + clients])
     undoing.cancel()
+    if grown or stream("has empty disk").random() < EMPTY_DISK_SHARE:
+        await check_empty_disk(cluster, stream("empty disk"))
     if sickness:
         await _make_a_member_sick(cluster, sickness, stream("sick member"))
     return {

@@ -25,6 +25,7 @@ from replica.node import weak_options
 from replica.node.availability import Condition
 from replica.node.clients.audit import describe_outcome
 from replica.node.clients.callers import name_caller
+from replica.node.clients.disk_digests import disk_digests
 from replica.node.clients.single_sign_on import SingleSignOn
 from replica.node.cluster.link_shapes import save_shapes
 from replica.node.cluster.links import PeerLinks
@@ -161,6 +162,8 @@ class AdminService(wire.AdminServicer):
         reply.options.update({name: spell(value) for name, value in manifest.configuration.options.items()})
         reply.read_modes.extend(engine.read_modes)
         reply.switched = bool(manifest.configuration.first_leaders)
+        if engine.driver.voting:
+            reply.disks.update(disk_digests(manifest.configuration, engine.known_disks()))
         reply.role = status.role
         reply.leader = leader
         reply.leader_address = leader_address

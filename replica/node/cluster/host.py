@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from replica.consensus.agreement import describe_disagreement
 from replica.consensus.interface import PeerReset, ReplicaId
+from replica.node.clients.disk_digests import digest_of
 from replica.node.engine import Engine
 from replica.node.errors import NotAMember, WrongIdentity
 from replica.node.persistence.replica_storage import ReplicaStorage
@@ -159,11 +160,7 @@ class PeerHost:
         elif outcome is RefusalOutcome.REMOVED:
             engine.fail(NotAMember(reason))
         elif outcome is RefusalOutcome.ROLLED_BACK:
-            try:  # the marker keeps it from starting again, even if that peer is down then
-                Marker.ROLLED_BACK.write(self._disk.storage.directory.path, reason)
-            except OSError as error:
-                engine.log.error("cannot record that the disk was rolled back: do not restart it", problem=str(error))
-            engine.fail(WrongIdentity(reason))
+            self._stop_for_good(reason)
         elif outcome is RefusalOutcome.WRONG_IDENTITY:
             if code is RefusalCode.WRONG_CLUSTER and is_restored(engine.config.cluster):
                 reason += "; all members must be restored from the same backup, with the same members and label"
@@ -173,8 +170,35 @@ class PeerHost:
                 engine.features.raise_to(refusal.feature_level)
             engine.log.debug("refused by peer", peer=peer, code=code.name, problem=refusal.message)
 
+    def _stop_for_good(self, reason: str) -> None:
+        """Stop, and mark the data directory, so that the replica does not start again even if its peers are down."""
+        try:
+            Marker.ROLLED_BACK.write(self._disk.storage.directory.path, reason)
+        except OSError as error:
+            self._engine.log.error("cannot mark the data directory as unusable: do not restart it", problem=str(error))
+        self._engine.fail(WrongIdentity(reason))
+
+    def _is_superseded(self, handshake: PeerHandshake) -> bool:
+        """Return True if a member of a later epoch knows this replica's id with another disk.
+
+        Founders that were formatted again can form a quorum among themselves, and need not know the later members. So
+        they cannot count on being refused. A replica that merely lags has the disk that is on record.
+        """
+        own_disk = digest_of(self._disk.storage.identity.disk)
+        is_genuine = self._links.validator.is_recorded_disk(handshake.replica, handshake.disk)
+        return is_genuine and handshake.epoch > self.epoch() and handshake.recipient_disk not in {0, own_disk}
+
     async def check_handshake(self, handshake: PeerHandshake, /) -> Verdict:
         """Accept or reject a peer's handshake."""
+        if self._is_superseded(handshake):
+            own = self._engine.config.replica
+            reason = (
+                f"replica {handshake.replica}, in epoch {handshake.epoch}, has replica {own} on record with another "
+                "disk: this data directory was lost or wiped, and is no part of the cluster. Put the right disk back, "
+                f"or a new replica in its place (`synod member replace {own}`)"
+            )
+            self._stop_for_good(reason)
+            return Refuse(RefusalCode.UNSPECIFIED, reason)
         if not self._engine.started:
             return Refuse(RefusalCode.UNSPECIFIED, "this replica is not a member itself yet")
         configuration, peer = self._engine.driver.configuration, handshake.replica

@@ -25,6 +25,7 @@ from replica.consensus.membership import admissions_needed
 from replica.driver.manifest import META_TABLE
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.availability import Condition
+from replica.node.clients.disk_digests import digest_of
 from replica.node.clients.service import SessionService
 from replica.node.cluster.link_shapes import load_shapes
 from replica.node.config.shared import protections_of
@@ -125,6 +126,7 @@ class PeerLinks:
             services=self.peer_sessions.add_to,
             news=LogPositions(storage.log, self.validator.disks.reported_commits),
             feature_level=lambda: engine.features.level,
+            recorded_disk=self._recorded_disk,
             batching=engine.config.batching,
             monitor=engine.link_monitor,
             clock=engine.clock,
@@ -197,6 +199,10 @@ class PeerLinks:
         self.transport.push(spare, self._spare_interval_s)
 
     # ------------------------------------------------------------------------------------------ records about peers
+
+    def _recorded_disk(self, peer: ReplicaId) -> int:
+        known = self.validator.disks.get(peer)
+        return 0 if known is None else digest_of(known.disk)
 
     def features_changed(self) -> None:
         """Log, store and enforce the feature levels."""

@@ -380,7 +380,9 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     enable_fault_injection: bool = False
     """Allow `Admin.InjectFaults`, which disrupts links and the disk. For experiments only."""
     bootstrap: bool = False
-    """Format an empty data directory for a member of a new cluster."""
+    """Format an empty data directory for a member of a new cluster. If ``members`` has only this replica, it counts
+    only as a flag of the command.
+    """
     join: bool = False
     """Format an empty data directory for a replica that waits to be added to a running cluster."""
 

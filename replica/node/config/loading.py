@@ -65,9 +65,20 @@ def load_config(
             f"cluster: {variable_of('cluster')} says {config.cluster!r}, a directory meant for `synod cluster`: pass "
             "--cluster NAME"
         )
+    if _would_found_again(config, flags or {}):
+        config = msgspec.structs.replace(config, bootstrap=False)
     if config.initial_ids and not initial:
         config = with_stored_ids(config)
     return msgspec.structs.replace(config, cluster=resolve_cluster(Path(config.data), config.cluster))
+
+
+def _would_found_again(config: NodeConfig, flags: Mapping[str, object]) -> bool:
+    """Return True if ``bootstrap`` is a standing setting of a sole founder, which must not take effect.
+
+    A file or a variable outlives the first start. Other founders refuse a member whose disk was lost, but a sole
+    founder needs no consent, so it would serve an empty store under the cluster's name. It needs the flag.
+    """
+    return config.bootstrap and len(config.members) == 1 and "bootstrap" not in flags
 
 
 def _looks_like_directory(cluster: str) -> bool:

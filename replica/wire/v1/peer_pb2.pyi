@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Greeting(_message.Message):
-    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level", "protocols", "release_feature_level", "founding_options", "wants_progress", "peer_address")
+    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level", "protocols", "release_feature_level", "founding_options", "wants_progress", "peer_address", "recipient_disk")
     class FoundingOptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +34,7 @@ class Greeting(_message.Message):
     FOUNDING_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     WANTS_PROGRESS_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    RECIPIENT_DISK_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     replica: int
@@ -53,7 +54,8 @@ class Greeting(_message.Message):
     founding_options: _containers.ScalarMap[str, str]
     wants_progress: bool
     peer_address: str
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ..., release_feature_level: _Optional[int] = ..., founding_options: _Optional[_Mapping[str, str]] = ..., wants_progress: bool = ..., peer_address: _Optional[str] = ...) -> None: ...
+    recipient_disk: int
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ..., release_feature_level: _Optional[int] = ..., founding_options: _Optional[_Mapping[str, str]] = ..., wants_progress: bool = ..., peer_address: _Optional[str] = ..., recipient_disk: _Optional[int] = ...) -> None: ...
 
 class Start(_message.Message):
     __slots__ = ("number", "token", "commits")

@@ -104,7 +104,7 @@ def _directory(config):
 
 
 def replica():
-    return _directory(load_config(Path("1.toml")))
+    return _directory(load_config(Path("1.toml"), flags={"bootstrap": True}))
 
 
 def new_replica():

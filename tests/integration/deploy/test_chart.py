@@ -101,6 +101,12 @@ def test_wrong_values_are_refused_with_their_name(settings, message):
     assert message in done.stderr
 
 
+@pytest.mark.parametrize(("members", "may_found"), [("{1}", True), ("{1,2}", False)])
+def test_a_sole_founder_loses_its_flag_when_the_cluster_grows(members, may_found):
+    flags = render(GIVEN, f"replicas=1,members={members}")["ConfigMap/synod-members"]["data"]["synod-0.serve"]
+    assert ("--bootstrap" in flags) == may_found
+
+
 def test_the_resources_are_those_of_the_sizing_page():
     page = " ".join((DOCS / "how-to/production.md").read_text().split())
     assert "two cores, 4 GiB of memory and 20 GiB of disk, and a further core and GiB for a console" in page

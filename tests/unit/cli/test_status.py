@@ -1,11 +1,14 @@
 """Tests of what ``synod status`` says about endpoints at which no member runs."""
 
+import asyncio
+
 import pytest
+from click.testing import CliRunner
 
 from replica.client.status import ReplicaStatus, collect_status
 from replica.client.transport.interface import StreamLost
 from replica.wire.typed import StatusReply
-from synod.cli.status import _headings, row
+from synod.cli.status import _headings, row, status
 
 
 class FixedPort:
@@ -69,3 +72,18 @@ def test_what_a_joining_replica_does_not_report_is_left_out(reported, heading):
     joining = ReplicaStatus(endpoint="db4", reachable=True, cluster="c", replica=4, problem="waits", **reported)
     assert _headings([joining]) == [heading]
     assert all(row(joining))
+
+
+@pytest.mark.parametrize(
+    ("other", "exit_code"),
+    [({"disks": {1: 11, 2: 0}}, 0), ({"disks": {1: 12}}, 5), ({"cluster": "d"}, 5), ({"cluster": "d", "epoch": 0}, 0)],
+)
+def test_two_histories_fail_the_command(monkeypatch, other, exit_code):
+    port = FixedPort({})
+    fields = {"cluster": "c", "epoch": 1, "ready": True}
+    port.replies["db1"] = StatusReply(replica=1, disks={1: 11, 2: 21}, **fields)
+    port.replies["db2"] = StatusReply(replica=2, **fields | other)
+    statuses = asyncio.run(collect_status(port, 60))
+    monkeypatch.setattr("replica.client.Store.status", lambda *_, **__: statuses)
+    result = CliRunner().invoke(status, ["--endpoints", "memory:"])
+    assert (result.exit_code, "different histories" in result.stderr) == (exit_code, bool(exit_code))

@@ -156,7 +156,7 @@ def test_a_rolled_back_directory_cannot_be_opened_and_inspection_says_why(tmp_pa
     new_storage(tmp_path / "data").close()
     Marker.ROLLED_BACK.write(tmp_path / "data", "replica 2 says: it lacks start 7")
     with pytest.raises(
-        DiskRolledBack, match="is an older copy of what this disk held: replica 2 says: it lacks start 7"
+        DiskRolledBack, match=r"is an older copy of what this disk held.*: replica 2 says: it lacks start 7"
     ):
         opened(tmp_path / "data")
     assert inspect_directory(tmp_path / "data").problems == ["rolled back: replica 2 says: it lacks start 7"]

@@ -46,6 +46,8 @@ upgrade is checked against it.
 {{- $current := include "synod.members" (list . $ids) -}}
 {{- $founding := include "synod.members" (list . (untilStep 1 (add1 $founders | int) 1)) -}}
 {{- $cluster := printf "%s.%s" $name .Release.Namespace -}}
+{{- /* No other founder would refuse a sole one that has lost its volume, so it must not found a grown cluster again. */ -}}
+{{- $mayFound := or (gt $founders 1) (eq (int $highest) 1) -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -57,7 +59,7 @@ data:
   allowMissingExternal: {{ include "synod.allowMissingExternal" . | quote }}
   {{- range $ordinal, $id := $ids }}
   {{- if le (int $id) $founders }}
-  {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }} --bootstrap --cluster {{ $cluster }} --members {{ $founding }}
+  {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }}{{ if $mayFound }} --bootstrap{{ end }} --cluster {{ $cluster }} --members {{ $founding }}
   {{- else }}
   {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }} --join --cluster {{ $.Values.restoredCluster | default $cluster }} --members {{ $current }}
   {{- end }}

@@ -196,6 +196,17 @@ def test_an_unformatted_directory_is_not_served(configuration):
     assert "--bootstrap" in error_line(result)
 
 
+@pytest.mark.replica_failure("status 2")
+def test_a_sole_founder_is_not_founded_by_a_standing_setting(configuration, tmp_path):
+    configuration.write_text(f"bootstrap = true\n{configuration.read_text()}")
+    result = synod("serve", "--config", configuration)
+    assert (result.returncode, (tmp_path / "data").exists()) == (2, False)
+    assert "does not found a cluster of one member" in error_line(result)
+    assert synod("format", "--config", configuration).returncode == 0
+    with serving("--config", configuration) as (_, fields):
+        asyncio.run(put_and_get(fields["client"], b"key", b"value"))
+
+
 def test_a_directory_is_formatted_only_once(configuration):
     result = synod("format", "--config", configuration)
     assert (result.returncode, result.stderr) == (0, "")
