@@ -16,8 +16,8 @@ from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.renaming import AssetRenamer
 from synod.metadata.assets.versions import AssetStore
 from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.legacy.chunks import ChunkStore
 from synod.metadata.metrics.appender import Appender
-from synod.metadata.metrics.chunks import ChunkStore
 from synod.metadata.metrics.journal import JournalWriter
 from synod.metadata.metrics.merger import Merger
 from synod.metadata.metrics.points import PointStore

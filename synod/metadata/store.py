@@ -19,11 +19,11 @@ from synod.metadata.assets.versions import AssetStore
 from synod.metadata.backend import Backend
 from synod.metadata.bulk_load import Load
 from synod.metadata.delegation import delegate, facade, internal
+from synod.metadata.legacy.migration import Upgrader
 from synod.metadata.maintenance.file_methods import FileMaintenance
 from synod.metadata.maintenance.space.deleter import Deleter
 from synod.metadata.maintenance.space.gc import GarbageCollector
 from synod.metadata.maintenance.space.usage import UsageReader
-from synod.metadata.maintenance.upgrade import Upgrader
 from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef

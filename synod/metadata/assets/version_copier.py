@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from synod.metadata.assets.copy_jobs import CopyJob, FinishedCopy
-from synod.metadata.assets.mounted_versions import find_mounting_run
+from synod.metadata.legacy.mounted_versions import find_mounting_run
 from synod.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.objects.file_registry import MANIFEST

@@ -9,8 +9,8 @@ import msgspec
 
 from synod.datasets.content.manifest import MANIFEST
 from synod.filestore.sources import Source, is_web
-from synod.metadata.assets.mounted_versions import with_optional_directory
 from synod.metadata.assets.stored_files import StorageOptions, is_finished_model, map_in_threads, verify_files
+from synod.metadata.legacy.mounted_versions import with_optional_directory
 from synod.metadata.maintenance.check import FAULTS_MAX
 from synod.metadata.model import Artifact
 from synod.metadata.storage.codec import decode_object

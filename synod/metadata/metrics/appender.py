@@ -19,7 +19,7 @@ from cachetools import LRUCache
 from replica.client import Compare, Put
 from replica.client.errors import MaybeCommitted
 from replica.kv.operations import Add, Added, Ranged, Simple, Transacted
-from synod.metadata.metrics.chunks import METRIC_OPERATIONS, MLFLOW_METRIC_OPERATIONS, ChunkStore, pack_chunks
+from synod.metadata.legacy.chunks import METRIC_OPERATIONS, MLFLOW_METRIC_OPERATIONS, ChunkStore, pack_chunks
 from synod.metadata.metrics.distinct import DistinctRows
 from synod.metadata.metrics.guard import Fence, OwnerGuard
 from synod.metadata.metrics.merger import Merger

@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from synod.metadata.metrics.chunks import ChunkStore, decode_chunk
+from synod.metadata.legacy.chunks import ChunkStore, decode_chunk
 from synod.metadata.metrics.columns import by_step, decode_column
 from synod.metadata.metrics.rows import Tail, TailReader
 from synod.metadata.metrics.series import SeriesReader

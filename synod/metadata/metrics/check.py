@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Sequence
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.metrics.chunks import decode_chunk
+from synod.metadata.legacy.chunks import decode_chunk
 from synod.metadata.metrics.columns import decode_column
 from synod.metadata.metrics.envelopes import decode_envelope
 from synod.metadata.metrics.name_lists import list_digest

@@ -15,8 +15,8 @@ from typing import Annotated, Any, Final, TypeAlias, cast
 import msgspec
 
 from replica.kv.operations import Simple
+from synod.metadata.legacy.chunks import ChunkStore, by_window
 from synod.metadata.metrics.appender import Appender
-from synod.metadata.metrics.chunks import ChunkStore, by_window
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.guard import OwnerGuard
 from synod.metadata.metrics.names import flatten_metric

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from replica.client.ranges import FEW_KEYS
 from replica.kv.operations import prefix_end
-from synod.metadata.metrics.chunks import ChunkStore, first_changed_step
+from synod.metadata.legacy.chunks import ChunkStore, first_changed_step
 from synod.metadata.metrics.columns import by_step, decode_column, list_columns, read_columns
 from synod.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
 from synod.metadata.metrics.rows import TailReader

@@ -12,9 +12,9 @@ from functools import partial
 from typing import TypeAlias
 
 from replica.client import Delete
+from synod.metadata.legacy.chunks import ChunkStore
 from synod.metadata.metrics import columns, envelopes
 from synod.metadata.metrics.archive import point_key
-from synod.metadata.metrics.chunks import ChunkStore
 from synod.metadata.metrics.guard import Fence
 from synod.metadata.metrics.merger import Merger
 from synod.metadata.metrics.names import is_system_metric

@@ -15,12 +15,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.resumes import guess_exported_attempts
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.puts import ENDED
 from synod.metadata.runs.attempts.beginnings import read_beginning
 from synod.metadata.runs.attempts.copy_merge import AttemptMerge
 from synod.metadata.runs.attempts.history import RunHistory
-from synod.metadata.runs.attempts.legacy import guess_exported_attempts
 from synod.metadata.runs.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
 from synod.metadata.runs.attempts.records import (
     CREATOR,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from synod.metadata.legacy.guesses import guess_copy
 from synod.metadata.model import (
     DELETED_PROPERTY,
     DETAILS_PROPERTY,
@@ -23,7 +24,6 @@ from synod.metadata.model import (
 from synod.metadata.model.identifiers import is_external_run_id
 from synod.metadata.objects.tags import PROMPT_TAGS
 from synod.metadata.runs.attempts.rollback import stand_in_id
-from synod.metadata.runs.lifecycle.legacy import guess_copy
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.exporter import origin_of
 from synod.metadata.transfer.plan import Decision, is_mlflow_upload, label_of

@@ -9,13 +9,13 @@ import math
 from collections import Counter
 from operator import itemgetter
 
+from synod.metadata.legacy.resumes import UnrecordedResume
 from synod.metadata.metrics.archive import PointArchive, PointKey, point_key
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.points import validate_points
 from synod.metadata.model import Point
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.runs.attempts.beginnings import add_points, read_beginning, write_beginning
-from synod.metadata.runs.attempts.legacy import UnrecordedResume
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.transfer.attempts import is_resumed, parse_owner
 from synod.metadata.transfer.bulk_writer import BulkPointWriter, subtract_points

@@ -13,9 +13,9 @@ from synod.metadata.assets.ordering import Stamp
 from synod.metadata.assets.promotion_log import StageMove
 from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.stages import NO_STAGE, stage_of
+from synod.metadata.legacy.guesses import UnrecordedPromotions
 from synod.metadata.model import DRAFT, MODEL_STAGE_TAG, PUBLISHED, PURGED, Artifact
 from synod.metadata.objects.tags import decode_tag
-from synod.metadata.runs.lifecycle.legacy import UnrecordedPromotions
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from synod.metadata.assets.media_names import parse_media_name
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.resumes import guess_logged_ms
 from synod.metadata.metrics.archive import Entry, EntryPool, PointArchive
 from synod.metadata.metrics.journal import missing_points
 from synod.metadata.metrics.names import is_system_metric
@@ -26,7 +27,6 @@ from synod.metadata.runs.attempts.history import (
     encode_params,
     sort_entries,
 )
-from synod.metadata.runs.attempts.legacy import guess_logged_ms
 from synod.metadata.runs.attempts.media import attempt_of, hide_media, read_media
 from synod.metadata.runs.attempts.records import Outcome, StepOwners, StoredAttempt
 from synod.metadata.runs.lifecycle.editing import rename_run

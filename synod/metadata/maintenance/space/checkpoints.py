@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.assets.ordering import sort_outputs
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_outputs
 from synod.metadata.model import (
     DETAILS_PROPERTY,
     FILE_TYPE,
@@ -30,7 +31,6 @@ from synod.metadata.model import (
 from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
 from synod.metadata.runs.attempts.records import read_attempts, with_creator
-from synod.metadata.runs.lifecycle.legacy import guess_output_orders, guess_restored_outputs
 from synod.metadata.runs.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
 from synod.metadata.runs.scores.origins import best_measured
 from synod.metadata.runs.scores.readings import possible_values

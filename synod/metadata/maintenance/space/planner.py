@@ -13,6 +13,7 @@ from replica.client import Range
 from replica.kv.operations import prefix_end
 from synod.metadata.assets.file_tree import overlap
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.resumes import is_resumed_since_deletion
 from synod.metadata.maintenance.space.reports import advise_removal
 from synod.metadata.model import (
     ARTIFACT_URI,
@@ -36,7 +37,6 @@ from synod.metadata.model.errors import MetadataError, WrongState, referenced
 from synod.metadata.model.homes import IMPLICIT_ROLE, choose_home, is_default, rank_homes
 from synod.metadata.objects.file_registry import lists_files, path_of
 from synod.metadata.objects.tags import decode_tag
-from synod.metadata.runs.attempts.legacy import is_resumed_since_deletion
 from synod.metadata.runs.lifecycle.belongings import Belonging, BelongingsReader, Operation, classify_output, takes
 from synod.metadata.runs.lifecycle.experiments import experiments_among
 from synod.metadata.runs.lifecycle.moves import read_following_children, read_intents

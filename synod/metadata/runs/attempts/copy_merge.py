@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from synod.metadata.legacy.resumes import guess_discarded
 from synod.metadata.metrics.archive import Entry, point_key
 from synod.metadata.runs.attempts.history import sort_entries
-from synod.metadata.runs.attempts.legacy import guess_discarded
 from synod.metadata.runs.attempts.records import (
     StepOwners,
     StoredAttempt,

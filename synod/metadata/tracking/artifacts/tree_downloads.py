@@ -21,8 +21,8 @@ from synod.metadata.assets.file_tree import (
     to_layer,
     visible_layers,
 )
-from synod.metadata.assets.mounted_versions import find_mounting_run
 from synod.metadata.backend import BackendOwner
+from synod.metadata.legacy.mounted_versions import find_mounting_run
 from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.model import (
     DETAILS_PROPERTY,

@@ -16,11 +16,11 @@ from synod.metadata.assets.aliases import decode_change, decode_stamp
 from synod.metadata.assets.ordering import AliasChange, Stamp
 from synod.metadata.assets.references import LATEST
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.guesses import guess_alias_change
 from synod.metadata.maintenance.space.checkpoints import best_candidates
 from synod.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.runs.attempts.records import StoredAttempt
-from synod.metadata.runs.lifecycle.legacy import guess_alias_change
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.runs.scores.later_values import move_notes
 from synod.metadata.runs.scores.origins import best_measured

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from synod.metadata.assets.mounted_versions import with_optional_directory
 from synod.metadata.assets.stored_files import StoredFile
+from synod.metadata.legacy.mounted_versions import with_optional_directory
 from synod.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
 from synod.metadata.runs.attempts.media import read_hidden_files
 from synod.metadata.runs.lifecycle.experiments import read_artifact_uri

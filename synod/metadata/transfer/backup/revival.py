@@ -11,6 +11,7 @@ from functools import partial
 from synod.metadata.assets.renaming import RETIRED, restored_name, retired_name
 from synod.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.guesses import guess_purge_causes
 from synod.metadata.model import (
     ARCHIVED,
     MODEL_STAGE_TAG,
@@ -22,7 +23,6 @@ from synod.metadata.model import (
     asset_name_of,
 )
 from synod.metadata.objects.tags import decode_tag
-from synod.metadata.runs.lifecycle.legacy import guess_purge_causes
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.transfer.objects import Relocate
 from synod.metadata.transfer.planner import ImportPlanner

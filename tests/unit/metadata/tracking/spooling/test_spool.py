@@ -12,8 +12,8 @@ import pytest
 
 from replica.client import SynodError, connect_async
 from synod.metadata import AsyncMetadata
+from synod.metadata.legacy.chunks import pack_chunks
 from synod.metadata.maintenance.check import check
-from synod.metadata.metrics.chunks import pack_chunks
 from synod.metadata.runs.lifecycle.records import (
     FORMATS,
     MEDIA_FORMAT,
