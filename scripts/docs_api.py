@@ -9,14 +9,12 @@ from typing import Any
 
 import griffe
 
-from synod.metadata.delegation import INTERNAL
-
 
 class DerivedMethods(griffe.Extension):
     """Replaces a class attribute that is a function at run time with that function's signature and docstring."""
 
     def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
-        """Convert the derived methods of one class, and remove the internal ones."""
+        """Convert the derived methods of one class."""
         if not cls.path.startswith(("replica.client.", "synod.metadata.")) or not cls.parent.is_module:
             return
         runtime = getattr(import_module(cls.module.path), cls.name, None)
@@ -24,9 +22,7 @@ class DerivedMethods(griffe.Extension):
             member = cls.members.get(name)
             if name.startswith("_") or not inspect.isfunction(value):
                 continue
-            if (value.__doc__ or "").startswith(INTERNAL):
-                cls.members.pop(name, None)
-            elif member is None or not member.is_function:
+            if member is None or not member.is_function:
                 cls.set_member(name, _function(name, value, cls, member.lineno if member else None))
             elif member.docstring is None and value.__doc__:
                 member.docstring = _docstring(value, member)

@@ -200,10 +200,10 @@ def sample_between(before: Reading, after: Reading) -> ReplicaSample:
     return ReplicaSample(
         cpu_s=(after.cpu_user_s + after.cpu_system_s) - (before.cpu_user_s + before.cpu_system_s),
         iterations=delta("turns_total"),
-        frames=delta("peer_frames_sent") + delta("peer_frames_received") + of_clients,
-        messages=delta("peer_messages_sent") + delta("peer_messages_received"),
+        frames=delta("peer_sent_frames_total") + delta("peer_received_frames_total") + of_clients,
+        messages=delta("peer_sent_messages_total") + delta("peer_received_messages_total"),
         applied=delta("operations_applied_total"),
         served=served,
-        bytes=delta("peer_bytes_sent") + delta("peer_bytes_received"),
-        commits=delta("log_syncs"),
+        bytes=delta("peer_sent_bytes_total") + delta("peer_received_bytes_total"),
+        commits=delta("log_flushes_total"),
     )

@@ -124,7 +124,6 @@ __all__ = [
     "Series",
     "Stage",
     "Summary",
-    # names of earlier releases
     # statistics
     "CONFIDENCE",
     "LATENCY_US_MAX",

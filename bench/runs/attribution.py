@@ -136,9 +136,9 @@ def read(entry: ReplicaLayout) -> Reading | None:
                 reading.buckets.setdefault(name, {})[float(sample.labels["le"])] = sample.value
             elif not sample.labels:
                 reading.values[sample.name] = sample.value
-    reading.cpu_user_s = reading.values.get("synod_cpu_seconds", 0.0)
+    reading.cpu_user_s = reading.values.get("synod_processor_seconds_total", 0.0)
     reading.memory_bytes = int(reading.values.get("synod_resident_bytes", 0))
-    reading.disk_written_bytes = int(reading.values.get("synod_log_bytes_written", 0))
+    reading.disk_written_bytes = int(reading.values.get("synod_log_written_bytes_total", 0))
     if entry.process:
         _read_process_counters(entry.process, reading)
     return reading
@@ -212,9 +212,11 @@ def resources_between(before: Reading, now: Reading) -> Resources:
         memory_bytes=now.memory_bytes,
         disk_written_bytes=now.disk_written_bytes - before.disk_written_bytes,
         disk_read_bytes=now.disk_read_bytes - before.disk_read_bytes,
-        network_sent_bytes=delta("synod_peer_bytes_sent"),
-        network_received_bytes=delta("synod_peer_bytes_received"),
-        messages_sent=delta("synod_peer_messages_sent") if "synod_peer_messages_sent" in now.values else None,
+        network_sent_bytes=delta("synod_peer_sent_bytes_total"),
+        network_received_bytes=delta("synod_peer_received_bytes_total"),
+        messages_sent=delta("synod_peer_sent_messages_total")
+        if "synod_peer_sent_messages_total" in now.values
+        else None,
     )
 
 

@@ -128,7 +128,6 @@ class Simulation:
             by_lease=shape.consistency == "lease",
         )
         self.replicas = {replica: self._new_replica(replica=replica) for replica in ids}
-        self.machines = self.replicas  # the released name
         self._detector = FailureDetector(self.replicas, self._links, lambda: self.leader)
 
     # ------------------------------------------------------------------------------------------------------ the network
@@ -503,10 +502,6 @@ class Simulation:
     def digests(self) -> dict[int, tuple[int, str]]:
         """Return each replica's applied position and state digest, after convergence."""
         return {replica: (each.applied, each.digest) for replica, each in self.replica_digests().items()}
-
-    def standings(self) -> dict[int, ReplicaDigest]:
-        """Return `replica_digests`, under its released name."""
-        return self.replica_digests()
 
     def replica_digests(self) -> dict[int, ReplicaDigest]:
         """Return each replica's digest after convergence. Not for register protocols."""

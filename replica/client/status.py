@@ -154,7 +154,7 @@ def _find_conflict(replies: Sequence[StatusReply]) -> str:
             return f"{pair} belong to the clusters {one.cluster} and {other.cluster}"
         for member, disk in sorted(one.disks.items()):
             if disk and other.disks.get(member, 0) not in {0, disk}:
-                return f"{pair} know replica {member} with different disks, so one of them was started anew"
+                return f"{pair} know replica {member} with different disks, so one of them has lost its data"
     return ""
 
 

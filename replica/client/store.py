@@ -891,12 +891,6 @@ class AsyncStore:
         """The event loop on which the store is in use."""
         return self._loop
 
-    async def suspend(self) -> None:
-        """Do nothing; kept for compatibility. A fork needs no preparation."""
-
-    def resume(self) -> None:
-        """Do nothing; kept for compatibility."""
-
     def _unbind(self) -> None:
         self._loop = self._port = self._main = self._stale = self._router = self._removals = None
         self._watches = self._queue_watches = self._renewals = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Protocol
 
 from replica.client import AsyncStore
@@ -14,9 +15,13 @@ from synod.metadata.assets.protected_aliases import AliasProtection
 from synod.metadata.assets.protection import VersionProtection
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.renaming import AssetRenamer
+from synod.metadata.assets.version_copier import VersionCopier
 from synod.metadata.assets.versions import AssetStore
 from synod.metadata.index.engine import DerivedIndex
-from synod.metadata.legacy.chunks import ChunkStore
+from synod.metadata.legacy.chunk_conversion import convert_object
+from synod.metadata.legacy.chunks import ChunkReader
+from synod.metadata.legacy.migration import Migration
+from synod.metadata.legacy.mounted_versions import find_mounting_run
 from synod.metadata.metrics.appender import Appender
 from synod.metadata.metrics.journal import JournalWriter
 from synod.metadata.metrics.merger import Merger
@@ -40,6 +45,8 @@ class Backend:
     def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         db = self.db = Database(store, prefix=prefix, actor=actor)
         self.keys = db.keys
+        self.migration = Migration(db)
+        db.run_migration = self.migration.upgrade
         self.index: DerivedIndex | None = None
         """Set by a console, whose connections share it."""
         self.types = TypeCatalog(db)
@@ -65,18 +72,19 @@ class Backend:
         )
         self.promotions = PromotionStore(db, log, self.assets, self.aliases, self.models)
         self.protection = VersionProtection(db, self.types)
-        self.pin_guard = PinGuard(db, self.assets, self.aliases, self.models)
+        copier = VersionCopier(db, partial(find_mounting_run, db))
+        self.pin_guard = PinGuard(db, self.assets, self.aliases, self.models, copier)
         db.guard_registry = self.pin_guard.apply
         self.alias_protection = AliasProtection(db, self.assets, self.aliases, self.pin_guard)
-        self.chunks = ChunkStore(db)
+        self.chunks = ChunkReader(db)
         self.summaries = SummaryStore(db, self.chunks.summarized_revision)
         self.series = SeriesReader(db, self.summaries.tails, self.chunks)
         self.merger = Merger(db, self.summaries)
         self.sweeper = Sweeper(db, self.merger)
-        self.appender = Appender(db, self.chunks, self.summaries, self.series, merger=self.merger, sweeper=self.sweeper)
+        self.appender = Appender(db, self.summaries, self.series, merger=self.merger, sweeper=self.sweeper)
         self.point_space = PointSpace(db)
         self.points = PointStore(db, self.appender, self.summaries, self.series, self.chunks)
-        self.truncator = PointTruncator(db, self.points, self.merger, self.chunks)
+        self.truncator = PointTruncator(db, self.merger, partial(convert_object, db))
         self.journals = JournalWriter(db, self.series, self.appender, self.truncator)
         self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.point_space)
 

@@ -15,9 +15,7 @@ from synod.metadata.model.arguments import as_tuple, needs_lookup, rows_of_frame
 P = ParamSpec("P")
 R = TypeVar("R")
 C = TypeVar("C", bound=type)
-F = TypeVar("F", bound=Callable[..., Any])
 
-INTERNAL = "Internal: kept for programs that already use it."
 
 _REFERENCE = re.compile(r"See `(\w+)\.(\w+)`(?:\.|: (.+))")
 
@@ -95,12 +93,6 @@ def forward(path: str, member: Callable[[Any], R]) -> R:
     """Return a property that reads the property ``member`` of the attribute at ``path``, and has its docstring."""
     name = cast("Any", member).fget.__name__
     return cast("R", property(attrgetter(f"{path}.{name}"), doc=member.__doc__))
-
-
-def internal(method: F) -> F:
-    """Mark a method as internal, in its `help`. The API reference leaves out such methods."""
-    method.__doc__ = f"{INTERNAL}\n\n{inspect.getdoc(method) or ''}"
-    return method
 
 
 def facade(cls: C) -> C:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
-from replica.kv.operations import Simple
 from synod.metadata.assets.aliases import AliasStore
 from synod.metadata.assets.contents import ContentStore
 from synod.metadata.assets.models import ModelStore
@@ -18,17 +17,16 @@ from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore
 from synod.metadata.backend import Backend
 from synod.metadata.bulk_load import Load
-from synod.metadata.delegation import delegate, facade, internal
-from synod.metadata.legacy.migration import Upgrader
+from synod.metadata.delegation import delegate, facade
+from synod.metadata.legacy.migration import Migration
 from synod.metadata.maintenance.file_methods import FileMaintenance
 from synod.metadata.maintenance.space.deleter import Deleter
 from synod.metadata.maintenance.space.gc import GarbageCollector
 from synod.metadata.maintenance.space.usage import UsageReader
 from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.summaries import SummaryStore
-from synod.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
+from synod.metadata.model import Artifact, Context, Execution, Ref
 from synod.metadata.model.errors import InvalidValue, logger
-from synod.metadata.objects.deletion import ObjectDeleter
 from synod.metadata.objects.history import ChangeReader
 from synod.metadata.objects.puts import Puts
 from synod.metadata.objects.reader import ObjectReader
@@ -44,13 +42,10 @@ from synod.metadata.query.lineage import LineageWalker
 from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.run_table import RunTableReader
 from synod.metadata.runs.attempts.reader import AttemptReader
-from synod.metadata.runs.attempts.resume import ResumedRun, resume_run
-from synod.metadata.runs.lifecycle.states import require_fence
 from synod.metadata.runs.lifecycle.stored_runs import StoredRuns
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.audit import AuditLog
 from synod.metadata.storage.database import PREFIX, Database
-from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.artifacts.progress import progress_bar
 from synod.metadata.tracking.manager import RunManager
 
@@ -82,7 +77,6 @@ class AsyncMetadata:
         )
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)
-        self._upgrader = Upgrader(backend)
         self._audit = AuditLog(db)
         self._runs = RunManager(backend)
         self._stored_runs = StoredRuns(backend)
@@ -149,7 +143,6 @@ class AsyncMetadata:
     alias = delegate("backend.aliases", AliasStore.alias)
     aliases = delegate("backend.aliases", AliasStore.aliases, refs=["ref"])
     freeze_versions = delegate("backend.protection", VersionProtection.freeze_versions)
-    protect_versions = delegate("backend.protection", VersionProtection.protect_versions)
     protect = delegate("backend.alias_protection", AliasProtection.protect)
     unprotect = delegate("backend.alias_protection", AliasProtection.unprotect)
     protection = delegate("backend.alias_protection", AliasProtection.protection)
@@ -190,7 +183,7 @@ class AsyncMetadata:
     # The whole store
     relocate = delegate("_maintenance", FileMaintenance.relocate)
     check_files = delegate("_maintenance", FileMaintenance.check_files)
-    upgrade = delegate("_upgrader", Upgrader.upgrade)
+    upgrade = delegate("backend.migration", Migration.upgrade)
 
     # Space
     delete = delegate("_deletions", Deleter.delete, refs=["ref"], destructive=True)
@@ -303,70 +296,3 @@ class AsyncMetadata:
         of the block, raises `AlreadyExists`, `NotFound` or another error if a transaction was rejected.
         """
         return Load(self)
-
-    # Internal methods, which earlier releases made public. They keep working, but are left out of the reference.
-    at = internal(delegate("backend.db", Database.at))
-    serial = internal(delegate("backend.db", Database.serial))
-    fetch = internal(delegate("backend.db", Database.fetch))
-    fetch_all = internal(delegate("backend.db", Database.fetch_all))
-    fetch_behind = internal(delegate("backend.db", Database.fetch_prefixes))
-    scan = internal(delegate("backend.db", Database.scan))
-    scan_prefix = internal(delegate("backend.db", Database.scan_prefix))
-    carry_out = internal(delegate("backend.db", Database.transact))
-    raise_layout = internal(delegate("backend.db", Database.upgrade_layout))
-    known_type = internal(delegate("backend.types", TypeCatalog.known_type))
-    learn_type = internal(delegate("backend.types", TypeCatalog.learn_type))
-    learn_types = internal(delegate("backend.types", TypeCatalog.learn_types))
-    type_at = internal(delegate("backend.types", TypeCatalog.type_at))
-    type_named = internal(delegate("backend.types", TypeCatalog.type_named))
-    type_now = internal(delegate("backend.types", TypeCatalog.type_now))
-    types_at = internal(delegate("backend.types", TypeCatalog.types_at))
-    objects_at = internal(delegate("backend.reader", ObjectReader.objects_at))
-    revived = internal(delegate("backend.reader", ObjectReader.apply_liveness))
-    tags_at = internal(delegate("backend.tags", TagStore.tags_at))
-    summaries_at = internal(delegate("backend.summaries", SummaryStore.summaries_at))
-    with_summaries = internal(delegate("backend.summaries", SummaryStore.with_summaries))
-    figures = internal(delegate("backend.summaries", SummaryStore.index_entries))
-    forget_summaries = internal(delegate("backend.points", PointStore.forget_summaries))
-    finish_deletions = internal(delegate("_deleter", ObjectDeleter.finish_deletions))
-    remove_beside = internal(delegate("_deleter", ObjectDeleter.remove_related))
-
-    # In these public signatures, `unit` is a transaction and `turn` a run's fencing token.
-
-    @internal
-    async def type_in(self, unit: TransactionBuilder, kind: Kind, name: str) -> TypeDef:
-        """Return a type, and make the transaction conditional on its definition. Raises `UnknownType`."""
-        return await self.backend.types.type_in(unit, kind, name)
-
-    @internal
-    def write_tag(
-        self, unit: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
-    ) -> None:
-        """Add a tag change and its index entries to a transaction."""
-        self.backend.tags.write_tag(unit, identity, name, before, after)
-
-    @internal
-    async def take_over(self, identity: int, lease: int, step: int | None) -> ResumedRun:
-        """Resume an execution under a lease, and hide its points from ``step`` on. Raises `WrongState`."""
-        return await resume_run(self.backend, identity, lease, step)
-
-    @internal
-    async def own_turn(self, unit: TransactionBuilder, identity: int, turn: int) -> None:
-        """Make a transaction conditional on a run's fencing token. Raises `RunLost`."""
-        await require_fence(self.backend, unit, identity, turn)
-
-    @internal
-    async def append_points(self, identity: int, metrics: Mapping[str, Any], turn: int | None) -> int:
-        """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
-        return await self.backend.points.append_points(identity, metrics, turn)
-
-    @internal
-    async def cut_points(self, identity: int, step: int, turn: int) -> None:
-        """Remove a run's points from ``step`` on, and rebuild its summaries."""
-        await self.revision()
-        await self.backend.truncator.truncate(identity, step, turn)
-
-    @internal
-    async def write_owned(self, identity: int, writes: Sequence[Simple], turn: int | None) -> int | None:
-        """Write if the object exists and was not resumed. Returns the revision, 0 after a resend, None if resumed."""
-        return await self.backend.points.write_owned(identity, writes, turn)

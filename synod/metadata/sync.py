@@ -126,7 +126,6 @@ class Metadata:
     alias = _blocking(AsyncMetadata.alias)
     aliases = _blocking(AsyncMetadata.aliases)
     freeze_versions = _blocking(AsyncMetadata.freeze_versions)
-    protect_versions = _blocking(AsyncMetadata.protect_versions)
     protect = _blocking(AsyncMetadata.protect)
     unprotect = _blocking(AsyncMetadata.unprotect)
     protection = _blocking(AsyncMetadata.protection)

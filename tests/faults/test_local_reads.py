@@ -59,7 +59,7 @@ async def wait_for_local_reads(endpoint):
 
 
 async def test_reads_at_every_replica_send_no_message(cluster):
-    names = ("protocol_local_reads", "protocol_fallback_reads", "peer_messages_sent")
+    names = ("protocol_local_reads", "protocol_fallback_reads", "peer_sent_messages_total")
     for endpoint in cluster.endpoints:
         async with Channel(endpoint) as connection:
             await put(connection, b"key", endpoint.encode())

@@ -24,11 +24,7 @@ REASONS = {
         Metadata.open, Metadata.params, Metadata.parent_run, Metadata.parents_of, Metadata.resolve, Metadata.revision,
         Metadata.runs, Metadata.summaries, Metadata.tags, Metadata.type, Metadata.types, Metadata.usage,
         Metadata.model_versions, Metadata.protection,
-        Metadata.versions, Metadata.watch, Metadata.at, Metadata.fetch, Metadata.fetch_all, Metadata.fetch_behind,
-        Metadata.figures, Metadata.find_beside, Metadata.forget_summaries, Metadata.known_type, Metadata.learn_type,
-        Metadata.learn_types, Metadata.objects_at, Metadata.revived, Metadata.scan, Metadata.scan_prefix,
-        Metadata.summaries_at, Metadata.tags_at, Metadata.type_at, Metadata.type_named, Metadata.type_now,
-        Metadata.types_at, Run.knows, Run.pending_files, Run.recorder, Run.verify, Run.worker,
+        Metadata.versions, Metadata.watch, Metadata.find_beside, Run.recorder, md protect,
         md audit, md check, md download, md export, md find, md history, md lineage, md ls, md metrics, md runs,
         synod.get_run, md show, md types, md usage, md versions,
         POST experiments/search, POST experiments/search-datasets, POST runs/search, POST logged-models/search,
@@ -37,13 +33,7 @@ REASONS = {
     """,
     "it changes credentials, not metadata; see tests/integration/access": "POST /account/{what}",
     "it is a part of a call that has a rule": """
-        Run.abandon, Run.abort, Run.begin, Run.leave, Run.published, Run.record_completion, Run.record_end,
-        Run.record_points, Run.store_artifact, Run.store_model, Run.upload_end, Run.upload_if_independent
-    """,
-    "it is a building block of transactions, which only the asyncio API has, and whose caller keeps the invariants": """
-        Metadata.append_points, Metadata.carry_out, Metadata.cut_points, Metadata.finish_deletions, Metadata.own_turn,
-        Metadata.raise_layout, Metadata.remove_beside, Metadata.serial, Metadata.take_over, Metadata.type_in,
-        Metadata.with_summaries, Metadata.write_owned, Metadata.write_tag
+        Run.abort, Run.begin, Run.published, Run.record_points
     """,
     "it writes data sets or objects of the user's types, which the model does not have; see tests/unit/metadata": """
         Metadata.add_parent, Metadata.associate, Metadata.attribute, Metadata.define_type, Metadata.execution,

@@ -22,7 +22,7 @@ NEVER_S = 86_400.0
 def kill(md, run):
     """Do what the death of a training's process and the expiry of its lease do. Its spool stays as it is."""
     lease = run._run._owner.heartbeat.lease
-    run._run.abandon()
+    run._run._owner.close(uploaded=False)
     run._run._stop_capture()
     if run._on_end is not None:
         run._on_end()

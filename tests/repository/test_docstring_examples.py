@@ -47,9 +47,3 @@ def test_the_examples(trained_model):
             assert test.examples, f"{name} has no example"
             doctest.DocTestRunner().run(test, out=report.append)
     assert not report, "".join(report)
-
-
-def test_internal_methods_say_so():
-    for name in ("fetch_behind", "scan_prefix", "take_over"):
-        assert inspect.getdoc(getattr(synod.AsyncMetadata, name)).startswith("Internal")
-    assert not inspect.getdoc(synod.AsyncMetadata.find).startswith("Internal")

@@ -19,7 +19,6 @@ from synod.metadata.maintenance.check import check
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.model import RUN_TYPE, now_ms
-from synod.metadata.storage.keys import LAYOUT, LAYOUT_2
 
 CALLS: Final = ("native", "log-batch", "log-metric")
 
@@ -37,7 +36,6 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help="between steps; replicas checkpoint in each pause, as they do when a step takes seconds. 0: back to back",
     )
     parser.add_argument("--calls", nargs="+", choices=CALLS, default=CALLS)
-    parser.add_argument("--layout", type=int, choices=(LAYOUT_2, LAYOUT), default=LAYOUT)
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
@@ -58,8 +56,6 @@ async def _measure_call(url: str, directory: Path, call: str, options: argparse.
     copies = points * options.replicas
     async with connect_async(url, timeout_s=60) as store:
         md = AsyncMetadata(store)
-        await store.put(md.keys.layout, b"%d" % options.layout)
-        await store.put(md.keys.summarised, b"")
         mlflow = MlflowStore(md, "")
         async with md.execution(RUN_TYPE, ttl_s=3600) as run:
             run_id = (await mlflow.runs.create("0")).info.run_id

@@ -86,7 +86,7 @@ async def prepare(url: str) -> None:
 
 async def register(md: AsyncMetadata, run: int, experiment: int, name: str, acc: float) -> None:
     """Register a model with its output and membership edges, in one transaction."""
-    serial = await md.serial()
+    serial = await md.backend.db.serial()
 
     async def build(txn: Any) -> None:
         of = await md.backend.types.type_in(txn, "artifact", "Model")
@@ -100,7 +100,7 @@ async def register(md: AsyncMetadata, run: int, experiment: int, name: str, acc:
 
 async def create_run(md: AsyncMetadata, data: int, experiment: int, name: str) -> int:
     """Create a run with its input and membership edges, in one transaction."""
-    serial = await md.serial()
+    serial = await md.backend.db.serial()
 
     async def build(txn: Any) -> int:
         of = await md.backend.types.type_in(txn, "execution", "Train")

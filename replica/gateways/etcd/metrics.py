@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from replica.node.telemetry.metrics import NodeMetrics
+from replica.node.telemetry.metrics import NodeMetrics, exported_name
 
 from .maintenance import VERSION
 
@@ -43,7 +43,7 @@ class EtcdMetrics(Collector):
         metrics = self._metrics
         if gauges := metrics.gauges:
             for name, sources in GAUGES.items():
-                text = " plus ".join(f"synod_{source}" for source in sources)
+                text = " plus ".join(map(exported_name, sources))
                 yield GaugeMetricFamily(name, f"The same as {text}.", value=sum(gauges[each] for each in sources))
         yield CounterMetricFamily(
             "etcd_server_leader_changes_seen",

@@ -88,7 +88,7 @@ GAUGES: Final = {
     "watch_bytes_untaken": "Bytes of watch events queued for clients.",
     "sync_inline": "1 if log syncs run on the event loop, 0 if on the writer thread.",
 }
-"""Help text of each gauge."""
+"""Help text of each sampled value."""
 
 RUNNING_TOTALS: Final = {
     "log_take_overs": "log_taken_over",
@@ -104,7 +104,7 @@ RUNNING_TOTALS: Final = {
     "peer_frames_received": "peer_received_frames",
     "peer_messages_received": "peer_received_messages",
 }
-"""Cumulative gauges of earlier releases, and the names under which they are also exported as counters."""
+"""The sampled values that only grow, and the names under which they are exported as counters."""
 
 
 class NodeMetrics(Collector):
@@ -170,12 +170,12 @@ class NodeMetrics(Collector):
             histogram.fold()
 
     def values(self) -> dict[str, float]:
-        """Return all unlabelled samples, for the log. Of a running total, only the gauge is included."""
+        """Return all unlabelled samples, for the log."""
         return {
             sample.name.removeprefix(PREFIX): round(sample.value, 6)
             for family in self.collect()
             for sample in family.samples
-            if not (sample.labels or sample.name in _COUNTER_ALIASES)
+            if not sample.labels
         }
 
     def collect(self) -> Iterator[Metric]:
@@ -242,8 +242,8 @@ class NodeMetrics(Collector):
             text = GAUGES[name]
             if total := RUNNING_TOTALS.get(name):
                 yield CounterMetricFamily(PREFIX + total, text, value=float(gauge))
-                text += f" Prefer the counter {PREFIX}{total}_total."
-            yield GaugeMetricFamily(PREFIX + name, text, value=float(gauge))
+            else:
+                yield GaugeMetricFamily(PREFIX + name, text, value=float(gauge))
         for what, number in counters:
             text = f"The protocol-specific counter {what}, as a gauge."
             yield GaugeMetricFamily(f"synod_protocol_{what}", text, value=float(number))
@@ -274,4 +274,6 @@ class NodeMetrics(Collector):
         yield expiry
 
 
-_COUNTER_ALIASES: Final = frozenset(f"{PREFIX}{name}_total" for name in RUNNING_TOTALS.values())
+def exported_name(sampled: str) -> str:
+    """Return the name of the metric that has a sampled value."""
+    return f"{PREFIX}{RUNNING_TOTALS[sampled]}_total" if sampled in RUNNING_TOTALS else PREFIX + sampled

@@ -228,10 +228,9 @@ def restore(
 @dry_run_option
 @store_options
 def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
-    """Upgrade the store to the newest layout. This locks out the clients of earlier releases, and cannot be undone.
+    """Migrate a store of an old layout now. Otherwise its first write does, and waits for that.
 
-    The store stays in use. Repeat the command to continue after an interruption. This release's `synod md sync` uploads
-    what earlier clients have left in their spools.
+    This cannot be undone. The store stays in use. Repeat the command to continue after an interruption.
     """
 
     def progress(step: str, batches: int) -> None:
@@ -245,7 +244,7 @@ def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
     elif dry_run:
         line = f"the store has layout {report.before} of {report.layout}; to convert: {', '.join(report.steps)}"
     else:
-        line = f"upgraded to layout {report.layout}; the clients of earlier releases are locked out"
+        line = f"upgraded to layout {report.layout}"
     _finish(report, [line], [], as_json=as_json)
 
 

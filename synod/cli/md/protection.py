@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 STAGES: Final = click.Choice(["Staging", "Production"], case_sensitive=False)
 
-setting_argument = click.argument("setting", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
 model_option = click.option("--model", metavar="NAME", help="Only that of this model.  [default: of all]")
 models_only_option = click.option("--models-only", is_flag=True, help="Leave out data sets that have the alias.")
 NOT_FROZEN = "the files of versions are not frozen: an upload into a version's source changes it, unless it is pinned"
@@ -58,7 +57,7 @@ def protect_stage(
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
-@setting_argument
+@click.argument("setting", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
 @store_options
 def freeze(*, setting: str | None, as_json: bool, **connection: Any) -> None:
     """Refuse the uploads and deletions that would change the files of any version; or print that setting."""
@@ -71,50 +70,18 @@ def freeze(*, setting: str | None, as_json: bool, **connection: Any) -> None:
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
-@setting_argument
-@click.option("--alias", metavar="WORD", help="This alias, such as production.")
-@click.option("--stage", type=STAGES, help="This stage.")
-@model_option
-@models_only_option
 @store_options
-def protect(
-    *,
-    setting: str | None,
-    alias: str | None,
-    stage: str | None,
-    model: str | None,
-    as_json: bool,
-    models_only: bool = False,
-    **connection: Any,
-) -> None:
-    """Print the protected aliases and stages, and who pinned which version.
-
-    `on` and `off` are an earlier spelling: of `protect-alias` with --alias, of `protect-stage` with --stage, and of
-    `freeze` with neither.
-    """
-    has_rule = models_only or (alias, stage, model) != (None, None, None)
-    if has_rule and (setting is None or (alias is None) == (stage is None)):
-        raise click.UsageError("give on or off, and either --alias or --stage")
+def protect(*, as_json: bool, **connection: Any) -> None:
+    """Print the protected aliases and stages, and who pinned which version."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        if has_rule:
-            change = metadata.protect if setting == "on" else metadata.unprotect
-            change(alias, stage=stage, model=model, models_only=models_only)
-        is_frozen = metadata.freeze_versions(None if setting is None or has_rule else setting == "on")
-        protection = metadata.protection()
-    shows_rules = has_rule or protection.rules or protection.pins
+        is_frozen, protection = metadata.freeze_versions(None), metadata.protection()
+    shows_rules = protection.rules or protection.pins
     if as_json:
         click.echo(json_text({"protected": is_frozen, **(to_builtins(protection) if shows_rules else {})}))
         return
-    if not has_rule:
-        click.echo("the files of versions are protected" if is_frozen else NOT_FROZEN)
+    click.echo("the files of versions are protected" if is_frozen else NOT_FROZEN)
     if shows_rules:
         _print_protection(protection)
-    if setting is not None and not has_rule:
-        click.echo(
-            f"Warning: without --alias or --stage, this is `synod md freeze {setting}`, which changes the protection "
-            "of no alias. `synod md protect-alias` does that",
-            err=True,
-        )
 
 
 def _change_rule(

@@ -38,7 +38,7 @@ async def delete_permanently(
 
     async def select(revision: int) -> list[int]:
         # Runs are deleted from the view "Deleted", so one that was restored meanwhile stays.
-        current = await metadata.objects_at([target.id for target in targets], revision)
+        current = await metadata.backend.reader.objects_at([target.id for target in targets], revision)
         return [obj.id for obj in current if obj is not None and (obj.kind != "execution" or is_deleted(obj))]
 
     # Any writer can set a URI, and the console's access to storage is not the visitor's.

@@ -117,7 +117,7 @@ async def _children(metadata: AsyncMetadata, runs: Sequence[Execution], revision
         lambda own: read_children(metadata.backend, groups[own], own, revision), list(groups)
     )
     ids = sorted({child for children in found for child in children} - experiments.keys())
-    return [each for each in await metadata.objects_at(ids, revision) if each is not None]
+    return [each for each in await metadata.backend.reader.objects_at(ids, revision) if each is not None]
 
 
 def _respond(request: Request, runs: Sequence[Execution], failures: list[tuple[Execution, str]], back: str) -> Response:
@@ -131,13 +131,17 @@ async def _selection(request: Request, form: Form, most: int) -> list[Execution]
     metadata: AsyncMetadata = request.state.visitor.metadata
     if "all" in form:
         query = TableQuery.parse(request, "execution")
-        page = await query.find(metadata, most, at=await metadata.at(query.at or None))
+        page = await query.find(metadata, most, at=await metadata.backend.db.at(query.at or None))
         if page.next:
             raise HTTPException(400, f"Nothing was changed: this action takes at most {most:,} runs. Narrow the filter")
         found = list(page)
     else:
         ids = parse_ids("runs", form.getlist("runs"), min(most, ROWS_MAX))
-        found = [each for each in await metadata.objects_at(ids, await metadata.revision()) if each is not None]
+        found = [
+            each
+            for each in await metadata.backend.reader.objects_at(ids, await metadata.revision())
+            if each is not None
+        ]
         if len(found) < len(ids):
             raise NotFound("a selected run no longer exists; reload the table")
     runs = [each for each in found if isinstance(each, Execution)]

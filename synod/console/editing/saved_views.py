@@ -26,7 +26,7 @@ PAGES: Final = ("/runs", "/compare")
 
 async def list_views(metadata: AsyncMetadata) -> list[SavedView]:
     """Return the views by name, as of the newest revision that the connection has seen."""
-    (items,) = await metadata.fetch_behind([metadata.keys.views], metadata.backend.db.newest_revision)
+    (items,) = await metadata.backend.db.fetch_prefixes([metadata.keys.views], metadata.backend.db.newest_revision)
     views = [decode_view(item.value) for item in items]
     return [
         SavedView(each.name, local_path(each.url)) for each in sorted(views, key=lambda each: natural_key(each.name))

@@ -102,7 +102,7 @@ class _Pass:
     async def run(self) -> None:
         store, db = self._store, self._db
         if await db.get_key(db.keys.summarised) is None:
-            return  # a search would create the store, or upgrade its layout
+            return  # a search would create the store, or migrate it
         experiments = [each for each in await store.experiments.all(await db.revision()) if not is_deleted(each)]
         experiments.sort(key=lambda each: each.id, reverse=True)
         await self._table(0)

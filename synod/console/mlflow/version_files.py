@@ -31,7 +31,6 @@ from synod.metadata.mlflow.api.models.sources import Source
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
 from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
-from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import require_write_access
 from synod.metadata.uploads.manifests import (
@@ -91,7 +90,7 @@ class _SourceFiles:
             path = check_path(source.proxied_path or "")
         except UnsafeName:
             path = ""
-        if not source.files or parse_path(f"/{path}") is None or self._backend.db.layout < LAYOUT_3:
+        if not source.files or parse_path(f"/{path}") is None:
             return VersionFiles(source.files)  # no upload could find the version, to keep its manifest current
         paths = ProxyPaths(self._root, self._store, txn.revision)
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):

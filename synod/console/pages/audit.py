@@ -22,7 +22,7 @@ async def trail(request: Request) -> Response:
     revision = await metadata.revision()
     records, more = await latest_records(metadata.backend.db, ROWS, before=before or None, at=revision)
     touched = list(dict.fromkeys(identity for each in records for identity in each.objects))
-    objects = dict(zip(touched, await metadata.objects_at(touched, revision), strict=True))
+    objects = dict(zip(touched, await metadata.backend.reader.objects_at(touched, revision), strict=True))
     return render_page(
         request,
         "audit.html",

@@ -41,7 +41,9 @@ async def compare(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     chosen = id_list_param(request, "runs", COMPARED_MAX)
     revision = await metadata.revision()
-    found, types = await asyncio.gather(metadata.objects_at(chosen, revision), metadata.types_at(revision))
+    found, types = await asyncio.gather(
+        metadata.backend.reader.objects_at(chosen, revision), metadata.backend.types.types_at(revision)
+    )
     missing = [identity for identity, each in zip(chosen, found, strict=True) if each is None]
     if missing:
         raise NotFound(f"there is no object {', '.join(map(str, missing))}")

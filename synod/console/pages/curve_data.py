@@ -44,13 +44,13 @@ async def curves(request: Request) -> Response:
     cache: CurveCache = request.app.state.curves
     runs = id_list_param(request, "runs", COMPARED_MAX)
     names, smoothing, zoom = _metrics(request), _smoothing(request), _zoom(request)
-    revision = await metadata.at(integer_param(request, "at", 0) or None)
+    revision = await metadata.backend.db.at(integer_param(request, "at", 0) or None)
     options = PlotOptions(names, smoothing, zoom, request.query_params.get("x", ""))
     if "attempt" in request.query_params:
         history = await RunHistory.read(metadata.backend, _only_run(request), revision)
         numbers = attempt_numbers(request, len(history.attempts))
         return _response(revision, await draw_attempts(metadata.backend, history, numbers, options))
-    found = await metadata.objects_at(runs, revision)
+    found = await metadata.backend.reader.objects_at(runs, revision)
     labels = await read_labels(metadata, [each for each in found if each is not None], revision)
     if "shared" in request.query_params:
         return _response(revision, await _shared_plots(request, runs, labels, revision, options))
@@ -112,7 +112,7 @@ def _only_run(request: Request) -> int:
 async def metric_names(request: Request) -> Response:
     """Return the names of all metrics of some runs."""
     metadata: AsyncMetadata = request.state.visitor.metadata
-    revision = await metadata.at(integer_param(request, "at", 0) or None)
+    revision = await metadata.backend.db.at(integer_param(request, "at", 0) or None)
     if "attempt" in request.query_params:
         names = await attempt_metric_names(metadata, _only_run(request), revision)
     else:
@@ -127,7 +127,7 @@ async def mean_curves(request: Request) -> Response:
     cache: CurveCache = request.app.state.curves
     query = TableQuery.parse(request, "execution")
     names, smoothing = _metrics(request), _smoothing(request)
-    revision = await metadata.at(query.at or None)
+    revision = await metadata.backend.db.at(query.at or None)
     groups = (await find_groups(metadata, query, revision, GROUPED_MAX)).groups
 
     async def line(name: str, index: int, group: RunGroup) -> dict[str, Any]:

@@ -195,7 +195,7 @@ async def _read_reports(metadata: AsyncMetadata, version: Artifact, revision: in
     """Return the published results of the data tools, newest first."""
     edges = await metadata.edges(version, at=revision)
     ids = sorted(edge.target for edge in edges if edge.kind == "dependency" and edge.source == version.id)
-    found = await metadata.objects_at(ids[-REPORTS_MAX:], revision)
+    found = await metadata.backend.reader.objects_at(ids[-REPORTS_MAX:], revision)
     return [each for each in found[::-1] if isinstance(each, Artifact) and each.state == PUBLISHED and is_report(each)]
 
 

@@ -74,7 +74,7 @@ async def _batches(metadata: AsyncMetadata, query: TableQuery, revision: int) ->
 
 async def _all_columns(metadata: AsyncMetadata, query: TableQuery, revision: int, labels: TextColumns) -> list[Column]:
     """Read all matches once, because the header must name the columns of every row."""
-    types = await metadata.types_at(revision, query.kind)
+    types = await metadata.backend.types.types_at(revision, query.kind)
     columns: dict[str, Column] = {}
     async for items in _batches(metadata, query, revision):
         present = {each.type for each in items}

@@ -46,7 +46,7 @@ async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int,
     names, ignored = [each for each in query.group if each != ALL_BUT_SEED], []
     order = parse_order(query.order)
     if order.field.part.startswith("best"):
-        types = await metadata.types_at(revision, query.kind)
+        types = await metadata.backend.types.types_at(revision, query.kind)
         (order,) = parse_orders(query.order, [each for each in types if query.type in {"", each.name}])
     if ALL_BUT_SEED in query.group:
         found, related = await _read_whole(metadata, query, revision, limit)
@@ -76,7 +76,7 @@ async def _put_best_first(metadata: AsyncMetadata, query: TableQuery, grouping: 
     runs = grouping.found.items
     summaries, types = await asyncio.gather(
         read_summaries(metadata, [run.id for run in runs[:SAMPLED_RUNS]], revision),
-        metadata.types_at(revision, query.kind),
+        metadata.backend.types.types_at(revision, query.kind),
     )
     for metric in rank_metrics(name for own in summaries.values() for name in own):
         if direction := find_direction(metric, runs[:SAMPLED_RUNS], types):

@@ -51,8 +51,10 @@ async def index(request: Request) -> Response:
     """List the media of runs, by kind and key."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     ids = id_list_param(request, "runs", COMPARED_MAX)
-    revision = await metadata.at(integer_param(request, "at", 0) or None)
-    found, tags = await asyncio.gather(metadata.objects_at(ids, revision), metadata.tags_at(ids, revision))
+    revision = await metadata.backend.db.at(integer_param(request, "at", 0) or None)
+    found, tags = await asyncio.gather(
+        metadata.backend.reader.objects_at(ids, revision), metadata.backend.tags.tags_at(ids, revision)
+    )
     runs = [(colour, run) for colour, run in enumerate(found) if isinstance(run, Execution)]
     with as_http_error():
         listed = await asyncio.gather(*(_read_series(request, run, tags[run.id], revision) for _, run in runs))
@@ -146,7 +148,9 @@ async def histograms(request: Request) -> Response:
         return None
 
     with as_http_error():
-        return _json(await map_concurrently(read, await metadata.objects_at(ids, revision), READS_IN_FLIGHT))
+        return _json(
+            await map_concurrently(read, await metadata.backend.reader.objects_at(ids, revision), READS_IN_FLIGHT)
+        )
 
 
 def _json(value: object) -> Response:

@@ -193,7 +193,7 @@ async def _versions(
     ids = list(dict.fromkeys(shown + promoted))
     artifacts, tags, aliases = await asyncio.gather(
         metadata.backend.assets.artifacts(ids, revision),
-        metadata.tags_at(ids, revision),
+        metadata.backend.tags.tags_at(ids, revision),
         metadata.backend.aliases.pointing_at(ids, revision),
     )
     artifacts = await metadata.backend.db.pins.with_copies(artifacts, revision)

@@ -63,7 +63,7 @@ async def show(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity = request.path_params["id"]
     at = integer_param(request, "at", 0) or None
-    revision = await metadata.at(at)
+    revision = await metadata.backend.db.at(at)
     found = await metadata.get(identity, at=revision)
     if request.url.path != object_url(found):
         return redirect(request, build_url(object_url(found), {"at": at}), status=307)
@@ -75,7 +75,7 @@ async def show(request: Request) -> Response:
         _aliases(metadata, found, revision),
         metadata.tags(identity, at=revision),
         metadata.params(identity, at=revision),
-        metadata.types_at(revision),
+        metadata.backend.types.types_at(revision),
     )
     for version in versions_among([found]):
         (found,) = await VersionMetrics(metadata.backend).complete([version], revision, ())
@@ -140,7 +140,9 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
     order = request.query_params.get("order", "")
     candidates: Sequence[AnyObject | None] = [other for _, other in outputs.items]
     if order and outputs.more:
-        candidates = await metadata.objects_at([edge.target for edge in edges if edge.kind == "output"], revision)
+        candidates = await metadata.backend.reader.objects_at(
+            [edge.target for edge in edges if edge.kind == "output"], revision
+        )
     # No metric is named, so none is looked up in the curves. A version shows what it has recorded or was scored with.
     versions = await VersionMetrics(metadata.backend).complete(versions_among(candidates), revision, ())
     return tabulate_models(versions, order, NEIGHBOURS_MAX)
@@ -183,7 +185,7 @@ async def _groups(metadata: AsyncMetadata, of: AnyObject, edges: Sequence[Edge],
 
     async def group(title: str, neighbours: list[tuple[str, int]]) -> Group:
         listed = sorted(neighbours, key=lambda neighbour: -neighbour[1])[:NEIGHBOURS_MAX]
-        others = await metadata.objects_at([identity for _, identity in listed], revision)
+        others = await metadata.backend.reader.objects_at([identity for _, identity in listed], revision)
         items = [(role, other) for (role, _), other in zip(listed, others, strict=True) if other is not None]
         return Group(title=title, items=items, more=len(neighbours) - len(listed))
 

@@ -27,7 +27,7 @@ async def read_relatives(
     numbers = [each.number for each in types if each.kind == "execution"]
     prefixes = [metadata.keys.tagged_with(number, SOURCE_TAG, run.mlflow_id) for number in numbers]
     attempts, links = await asyncio.gather(
-        read_attempts(metadata.backend, run.id, revision), metadata.fetch_behind(prefixes, revision)
+        read_attempts(metadata.backend, run.id, revision), metadata.backend.db.fetch_prefixes(prefixes, revision)
     )
     return RunRelatives(
         with_creator(attempts, run.create_time_ms),

@@ -87,9 +87,9 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     token = "" if query.group else request.query_params.get("page", "")
 
     async def menus() -> tuple[int, list[Any], list[AnyObject]]:
-        revision = await metadata.at(query.at or None)
+        revision = await metadata.backend.db.at(query.at or None)
         types, choices = await asyncio.gather(
-            metadata.types_at(revision, kind), list_experiments(metadata, revision, query.experiment)
+            metadata.backend.types.types_at(revision, kind), list_experiments(metadata, revision, query.experiment)
         )
         return revision, types, choices
 

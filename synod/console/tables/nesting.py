@@ -31,7 +31,9 @@ async def nest_runs(metadata: AsyncMetadata, runs: Sequence[AnyObject], revision
     parent_of = {run: parents[0] for run, parents in edges.items() if parents}
     by_id = {run.id: run for run in runs}
     if off_page := set(parent_of.values()) - by_id.keys():
-        by_id |= {run.id: run for run in await metadata.objects_at(off_page, revision) if run is not None}
+        by_id |= {
+            run.id: run for run in await metadata.backend.reader.objects_at(off_page, revision) if run is not None
+        }
     return _fold([run.id for run in runs], parent_of, by_id)
 
 

@@ -27,7 +27,7 @@ async def read_summaries(
 ) -> Mapping[int, Mapping[str, MetricSummary]]:
     """Return the summaries of all metrics, or of the named ones.
 
-    A store of layout 1 has none, and viewing a page must not upgrade it, so they are computed from the points.
+    A store of layout 1 has none, and viewing a page must not migrate it, so they are computed from the points.
     """
     try:
         return await metadata.summaries(ids, names=names, at=revision)
@@ -63,7 +63,7 @@ async def read_related(
 
     metrics, tags, params = await asyncio.gather(
         read_summaries(metadata, ids_for("metrics"), revision, names("metrics")),
-        metadata.tags_at(ids_for("tags") or ids_for("params"), revision),
+        metadata.backend.tags.tags_at(ids_for("tags") or ids_for("params"), revision),
         read_params(metadata.backend.db, ids_for("params"), revision, names("params") or None),
     )
     return {
@@ -105,7 +105,9 @@ def _with_spelling(name: str, value: Any, tags: Mapping[str, str]) -> Any:
 async def read_experiments(metadata: AsyncMetadata, items: Sequence[AnyObject], revision: int) -> dict[int, Context]:
     """Return the home of each object that has one, or else its first context of any type."""
     memberships = await metadata.backend.reader.neighbour_ids([each.id for each in items], EdgeCode.CONTEXTS, revision)
-    objects = await metadata.objects_at({identity for ids in memberships.values() for identity in ids}, revision)
+    objects = await metadata.backend.reader.objects_at(
+        {identity for ids in memberships.values() for identity in ids}, revision
+    )
     contexts = {each.id: each for each in objects if isinstance(each, Context)}
     experiments = {}
     for member, ids in memberships.items():

@@ -185,5 +185,4 @@ class Column:
         return [getattr(self, each.name) for each in fields(self)]
 
     def __setstate__(self, state: list[Any]) -> None:
-        """Release 0.7.0 and earlier had only the first four fields."""
-        vars(self).update(zip((each.name for each in fields(self)), state, strict=False))
+        vars(self).update(zip((each.name for each in fields(self)), state, strict=True))

@@ -92,12 +92,6 @@ class Detector:
         caches = {"_canonical", "_signals", "_cross_checks", "_variant"}
         return {name: value for name, value in vars(self).items() if name not in caches}
 
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state)
-        if "_rules" not in state:  # release 0.7.0 and earlier trained on the source's spelling
-            self._rules = self._model.profile.constraints
-            self._train()
-
     def detect(self, examples: Any = None) -> Findings:
         """Score every cell. Without examples, only dependencies and synthetic errors are used."""
         return self.score(Labels.of(self.table, examples), Settings())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import numpy as np
@@ -160,13 +160,3 @@ class Findings:
                 float(self.probabilities[row, column]),
                 self.suggestion(row, column),
             )
-
-
-def _restore(self: Findings, state: list[Any]) -> None:
-    """Restore a pickle. One of 0.4.0 has no violations."""
-    for each, value in zip(fields(self), (*state, ()), strict=False):
-        object.__setattr__(self, each.name, value)
-
-
-# Early releases of Python 3.11 replace a `__setstate__` in the body of a frozen data class with slots.
-Findings.__setstate__ = _restore  # type: ignore[attr-defined]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from importlib.util import find_spec
 from itertools import chain
 from typing import Any
@@ -173,18 +173,6 @@ def with_version_facts(table: Table, version: Any) -> Table:
         if version._joined_tables
         else replace(table, decimal=declared_decimal(version._base._table_manifest.options))
     )
-
-
-def _restore(self: Table, state: list[Any]) -> None:
-    """Unpickle a table. Release 0.6.0 and earlier had only two fields, and 0.7.0 four."""
-    defaults: list[Any] = ["", {}, frozenset(), (), frozenset()]
-    for each, value in zip(fields(self), [*state, *defaults[len(state) - 2 :]], strict=True):
-        object.__setattr__(self, each.name, value)
-    self.__post_init__()
-
-
-# Early releases of Python 3.11 replace a `__setstate__` in the body of a frozen data class with slots.
-Table.__setstate__ = _restore  # type: ignore[attr-defined]
 
 
 def position(name: str, names: Sequence[str]) -> int:

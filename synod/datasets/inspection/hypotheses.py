@@ -20,7 +20,6 @@ import numpy as np
 
 from replica.text.plurals import counted
 from synod.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
-from synod.datasets.inspection.pickles import unpickle_with_defaults
 from synod.datasets.inspection.records import Array, Block, Grid, digest, pandas_index, rows_of
 
 Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
@@ -29,7 +28,6 @@ CLASSES_MAX: Final = 1000
 """Maximum number of classes of a categorical hypothesis; each class has its own probe."""
 
 
-@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Hypotheses:
     """One hypothesis or several that share a function."""

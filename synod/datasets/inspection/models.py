@@ -27,7 +27,6 @@ from synod.datasets.inspection.batching import in_groups
 from synod.datasets.inspection.errors import InspectionError, WrongShape
 from synod.datasets.inspection.hooks import Behaviour, HookedModule, Target
 from synod.datasets.inspection.onnx_graph import Graph
-from synod.datasets.inspection.pickles import unpickle_with_defaults
 from synod.datasets.inspection.preprocessing import network_input, pipeline_steps
 from synod.datasets.inspection.records import Array, Block, Grid, digest, rows_of
 from synod.datasets.inspection.tokens import Pool, Tokenizer, Tokens, encode_checked
@@ -42,7 +41,6 @@ BATCH_TOKENS: Final = 2048
 """Padded tokens in one call of a transformer: attention and vocabulary logits for a whole block take gigabytes."""
 
 
-@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Model:
     """A model to inspect.

@@ -19,7 +19,6 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from synod.datasets.inspection.errors import WrongShape
-from synod.datasets.inspection.pickles import unpickle_with_defaults
 from synod.datasets.inspection.versions import column_values, read_records
 
 Array: TypeAlias = np.ndarray[Any, Any]
@@ -36,7 +35,6 @@ Grid: TypeAlias = tuple[int, ...]
 _HINT: Final = ". Labels are per character, or per word of a list; a model that works on tokens needs tokenizer="
 
 
-@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Block:
     """A batch of records in their original form: a list or an array."""
@@ -64,11 +62,6 @@ class Records:
         version: Identifies this data in cache keys. Defaults to a digest of the content.
         artifact: The dataset version in the metadata store, recorded as an input of the inspection.
     """
-
-    # The defaults of attributes that the pickles of earlier releases lack:
-    _frame: Any = None
-    _frame_columns: tuple[str, ...] = ()
-    _index: Any = None
 
     def __init__(self, values: Any, *, version: str | None = None, artifact: Any = None) -> None:
         if isinstance(values, str):
@@ -145,7 +138,7 @@ class Records:
 
     def check_index(self, name: str, index: Any) -> None:
         """Warn if pandas would pair labels with other records than their positions do."""
-        own = pandas_index(self._frame) if self._index is None else self._index
+        own = self._index
         if own is None or index is None or own.equals(index):
             return
         # Labels that are merely numbered from 0, as a new Series is, say nothing about a subset of a frame.

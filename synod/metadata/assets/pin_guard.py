@@ -37,10 +37,12 @@ DROPPED_WITH_MODEL_MAX: Final = 24
 class PinGuard:
     """Checks the `TransactionBuilder.registry_changes` of one store."""
 
-    def __init__(self, db: Database, assets: AssetStore, aliases: AliasStore, models: ModelStore) -> None:
+    def __init__(
+        self, db: Database, assets: AssetStore, aliases: AliasStore, models: ModelStore, copier: VersionCopier
+    ) -> None:
         self._db, self._pins = db, db.pins
         self._assets, self._aliases, self._models = assets, aliases, models
-        self.copier = VersionCopier(db)
+        self.copier = copier
         self._order = RequestOrder(db, aliases)
 
     async def editor(self, txn: TransactionBuilder) -> PinEditor:

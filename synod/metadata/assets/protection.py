@@ -9,13 +9,12 @@ from msgspec.structs import replace
 
 from replica.client.auth import ALL_KEYS, PROTECTED_PREFIX
 from synod.metadata.model import MODEL_TYPE
-from synod.metadata.model.errors import InvalidValue, WrongState
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.file_registry import reference_of
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.pin_records import ProtectionPolicy, encode_policy
 from synod.metadata.storage.transaction import TransactionBuilder
 
@@ -28,17 +27,12 @@ class VersionProtection:
     def __init__(self, db: Database, types: TypeCatalog) -> None:
         self._db, self._keys, self._types = db, db.keys, types
 
-    async def protect_versions(self, enabled: bool | None = True) -> bool:
-        """The earlier name of `freeze_versions`. It protects no alias; `protect` does."""
-        return await self.freeze_versions(enabled)
-
     async def freeze_versions(self, enabled: bool | None = True) -> bool:
         """Make consoles refuse, or allow again, the uploads and deletions that would change the files of a version.
 
         By default they are allowed, as on MLflow. Returns the setting; with None, it is only read.
 
         Raises:
-            WrongState: the store has a layout before 3.
             Protected: the store has maintainers, one of them or an administrator has enabled it, and this is a writer.
         """
         db, key = self._db, self._keys.protection
@@ -49,12 +43,10 @@ class VersionProtection:
 
         async def build(txn: TransactionBuilder) -> None:
             await self._write_policy(txn, enabled=enabled)
-            if not enabled:
-                txn.delete(key)
-            elif db.layout < LAYOUT_3:
-                raise WrongState("protecting versions needs layout 3: run `synod md upgrade` first")
-            else:
+            if enabled:
                 txn.put(key)
+            else:
+                txn.delete(key)
 
         _, revision = await db.commit("protect versions" if enabled else "unprotect versions", build)
         if enabled:

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from synod.metadata.assets.copy_jobs import CopyJob, FinishedCopy
-from synod.metadata.legacy.mounted_versions import find_mounting_run
 from synod.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.objects.file_registry import MANIFEST
@@ -25,8 +24,8 @@ from synod.metadata.storage.transaction import AttemptOutdated, TransactionBuild
 class VersionCopier:
     """Gives the transactions of one store the copies of versions."""
 
-    def __init__(self, db: Database) -> None:
-        self._db, self._keys = db, db.pins.keys
+    def __init__(self, db: Database, find_mounting_run: Callable[[Artifact, int], Awaitable[object]]) -> None:
+        self._db, self._keys, self._find_mounting_run = db, db.pins.keys, find_mounting_run
         self.locate: Callable[[str], Awaitable[RootAccess]] = self._locate
         """Returns the root for the copy of a URI. A console replaces it, to confine its caller."""
 
@@ -34,7 +33,7 @@ class VersionCopier:
         """Copy a version's content, and return its record for the transaction to write. Raises `WrongState`."""
         if version.type == RESERVED + "package":
             raise _cannot_pin(version, "the parts of a package are not its own files")
-        if await find_mounting_run(self._db, version, txn.revision):
+        if await self._find_mounting_run(version, txn.revision):
             raise _cannot_pin(version, "an earlier release registered it without a list of its files")
         every_tag = decode_tags(await txn.get_prefix(self._db.keys.tags_of(version.id)))
         tags = {name: text for name, text in sorted(every_tag.items()) if name in CONTENT_TAGS}

@@ -12,7 +12,6 @@ from replica.kv.operations import prefix_end
 from replica.text.asset_names import split_name
 from synod.metadata.assets.promotion_log import decode_promotion
 from synod.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
-from synod.metadata.backend import Backend
 from synod.metadata.model import (
     LOGGED_PROPERTY,
     AnyObject,
@@ -20,6 +19,8 @@ from synod.metadata.model import (
     late_attempt,
 )
 from synod.metadata.objects.file_registry import MANIFEST
+from synod.metadata.objects.reader import ObjectReader
+from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.audit import AuditLog
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.identity import is_same_object
@@ -83,15 +84,17 @@ def _logged_time(output: Artifact) -> float:
     return logged if isinstance(logged, float) else output.create_time_ms / 1000
 
 
-async def guess_alias_change(backend: Backend, txn: TransactionBuilder, asset: int, alias: str) -> tuple[int, int]:
+async def guess_alias_change(
+    db: Database, reader: ObjectReader, txn: TransactionBuilder, asset: int, alias: str
+) -> tuple[int, int]:
     """Return the time and the revision of the last change of an alias without a stamp, or zeros if it has had none."""
-    keys = backend.keys
+    keys = db.keys
     item = await txn.get(keys.alias(alias))
     time_ms, revision, target = 0, item.mod_revision if item else 0, int(item.value) if item else None
     # The moves from before the asset existed are in the history of no asset.
     for owner in (asset, 0) if asset else (0,):
         history = keys.promotion_history(owner, split_name(alias).suffix if owner else alias, is_stage=False)
-        pages = backend.db.scan(history, prefix_end(history), txn.revision, reverse=True, page=1)
+        pages = db.scan(history, prefix_end(history), txn.revision, reverse=True, page=1)
         if page := await anext(pages, None):
             move = decode_promotion(page[0].value)
             time_ms, revision = move.logged_ms or move.time_ms, max(revision, page[0].mod_revision)
@@ -99,15 +102,15 @@ async def guess_alias_change(backend: Backend, txn: TransactionBuilder, asset: i
                 return time_ms, revision
             break
     # Release 0.4.0 records no move, but cannot have made one before its target existed.
-    found = await backend.reader.read_stored([target], txn.revision) if target else []
+    found = await reader.read_stored([target], txn.revision) if target else []
     return max([time_ms, *(each.create_time_ms for each in found if each is not None)]), revision
 
 
-async def guess_purge_causes(backend: Backend, revisions: Collection[int], at: int) -> dict[int, bytes]:
+async def guess_purge_causes(db: Database, types: TypeCatalog, revisions: Collection[int], at: int) -> dict[int, bytes]:
     """Return the causes of the purges at some revisions, where the audit log shows a deletion of a model or a run."""
     causes: dict[int, bytes] = {}
-    run_types = {typedef.number for typedef in await backend.types.types_at(at) if typedef.kind == "execution"}
-    async for record in AuditLog(backend.db).audit(since=min(revisions), until=max(revisions) + 1, at=at):
+    run_types = {typedef.number for typedef in await types.types_at(at) if typedef.kind == "execution"}
+    async for record in AuditLog(db).audit(since=min(revisions), until=max(revisions) + 1, at=at):
         if record.action in {"delete registered model", "rename asset"}:
             causes[record.revision] = PURGED_WITH_MODEL
         elif record.action == "delete" and not run_types.isdisjoint(map(type_number, record.objects)):

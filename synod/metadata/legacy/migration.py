@@ -1,8 +1,8 @@
-"""The explicit upgrade of a store to the newest layout: online and resumable.
+"""The migration of a store of layout 1 or 2 to the current one: online and resumable.
 
-It raises the layout version, which locks out earlier releases, and then converts what they stored, step by step.
-Readers and writers handle a half-converted store. Each step is idempotent and records a cursor, so any client can
-continue an interrupted upgrade, and concurrent upgrades only repeat work.
+`Database.execute` starts it before the first write. It raises the layout's number, and then converts the old records,
+step by step. Readers handle a half-converted store. Each step is idempotent and records a cursor, so the next writer
+continues an interrupted migration, and concurrent ones only repeat work.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from replica.client import Put
-from synod.metadata.backend import Backend
+from replica.client import Compare, Put
+from replica.kv.operations import Transaction
+from synod.metadata.legacy.chunk_conversion import backfill_summaries, convert_chunks
+from synod.metadata.model.errors import logger
 from synod.metadata.objects.past_reader import backfill_past_states
 from synod.metadata.storage.codec import encode
-from synod.metadata.storage.keys import LAYOUT
+from synod.metadata.storage.database import Database, migrating
+from synod.metadata.storage.keys import LAYOUT, LAYOUT_2
 
-Step: TypeAlias = Callable[[Backend, bytes], AsyncIterator[bytes]]
+Step: TypeAlias = Callable[[Database, bytes], AsyncIterator[bytes]]
 """Converts what follows a cursor, which is empty at first, and yields the next cursor after each batch."""
 
-STEPS: Final[Mapping[str, Step]] = {
-    # In order. The names are stored.
-    "history": lambda backend, cursor: backfill_past_states(backend.db, cursor),
-    "points": lambda backend, cursor: backend.chunks.convert(cursor),
-}
+STEPS: Final[Mapping[str, Step]] = {"history": backfill_past_states, "points": convert_chunks}
+"""In order. The names are stored."""
 
 
 class UpgradeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,42 +44,56 @@ class _StepState(msgspec.Struct, frozen=True, omit_defaults=True):
     done: bool = False
 
 
-class Upgrader:
-    """Upgrades one store."""
+class Migration:
+    """Migrates one store."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend, self._db = backend, backend.db
+    def __init__(self, db: Database) -> None:
+        self._db = db
 
     async def upgrade(
         self, *, dry_run: bool = False, progress: Callable[[str, int], object] | None = None
     ) -> UpgradeReport:
-        """Upgrade the store to the newest layout while it is in use, or continue an interrupted upgrade.
+        """Migrate a store of an old layout now, while it is in use. Otherwise its first write does, and waits for that.
 
-        This cannot be undone, and locks out the clients of earlier releases. This release syncs their spools.
+        This cannot be undone. It continues an interrupted migration.
 
         Args:
             dry_run: only report what there is to do.
             progress: called with the name of a step and the number of batches that it has converted.
         """
         db = self._db
-        (layout, *items), revision = await db.snapshot([db.keys.layout, *map(db.keys.upgrade_step, STEPS)])
+        (layout, *items), _ = await db.snapshot([db.keys.layout, *map(db.keys.upgrade_step, STEPS)])
         db.check_layout(layout)
-        assert layout is not None
         states = [msgspec.msgpack.decode(item.value, type=_StepState) if item else _StepState() for item in items]
-        is_new = db.layout == LAYOUT and layout.version == 1 and not any(items)
-        pending = {name: state.cursor for name, state in zip(STEPS, states, strict=True) if not (state.done or is_new)}
+        pending = {name: state.cursor for name, state in zip(STEPS, states, strict=True) if not state.done}
+        if db.has_original_layout and not any(items):
+            pending = {}
         report = UpgradeReport(before=db.layout, layout=LAYOUT, steps=tuple(pending))
-        if dry_run:
+        if dry_run or (db.layout == LAYOUT and not pending):
             return report
-        if db.layout < LAYOUT:
-            await self._backend.summaries.with_summaries(revision, None)  # from layout 1 to 2
-            await db.upgrade_layout(LAYOUT)
-        for name, start in pending.items():
-            key, batches = db.keys.upgrade_step(name), 0
-            async for cursor in STEPS[name](self._backend, start):
-                await db.execute(Put(key, encode(_StepState(cursor))))
-                batches += 1
-                if progress is not None:
-                    progress(name, batches)
-            await db.execute(Put(key, encode(_StepState(done=True))))
+        with migrating():
+            # The summaries come first, because every client of the current layout expects them.
+            await self._raise_layout(LAYOUT_2)
+            await backfill_summaries(db)
+            await self._raise_layout(LAYOUT)
+            logger.info("converting the old records under %r; writes wait for that", db.keys.prefix.decode())
+            for name, start in pending.items():
+                await self._run_step(name, start, progress)
         return report
+
+    async def _raise_layout(self, layout: int) -> None:
+        db, key = self._db, self._db.keys.layout
+        while db.layout < layout:
+            unchanged = Compare(key, "mod", "=", db.layout_revision)
+            await db.execute(Transaction((unchanged,), (Put(key, b"%d" % layout),), ()))
+            db.check_layout(await db.get_key(key))
+
+    async def _run_step(self, name: str, start: bytes, progress: Callable[[str, int], object] | None) -> None:
+        db, batches = self._db, 0
+        key = db.keys.upgrade_step(name)
+        async for cursor in STEPS[name](db, start):
+            await db.execute(Put(key, encode(_StepState(cursor))))
+            batches += 1
+            if progress is not None:
+                progress(name, batches)
+        await db.execute(Put(key, encode(_StepState(done=True))))

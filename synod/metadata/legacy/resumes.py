@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Protocol, TypeVar
 
 from synod.metadata.assets.media_names import parse_media_name
-from synod.metadata.backend import Backend
 from synod.metadata.model import (
     DELETED_PROPERTY,
     Artifact,
@@ -15,31 +15,50 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.errors import StaleRevision
 from synod.metadata.objects.past_reader import state_at
-from synod.metadata.runs.attempts.records import CREATOR, StoredAttempt, read_attempts
 from synod.metadata.storage.codec import decode_object
+from synod.metadata.storage.database import Database
 
 
-async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:
+class Attempt(Protocol):
+    """See `runs.attempts.records.StoredAttempt`."""
+
+    @property
+    def time_ms(self) -> int: ...
+
+    @property
+    def step(self) -> int | None: ...
+
+    @property
+    def hides(self) -> bool: ...
+
+    @property
+    def is_creator(self) -> bool: ...
+
+
+A = TypeVar("A", bound=Attempt)
+
+
+async def is_resumed_since_deletion(db: Database, run: Execution, attempts: Sequence[Attempt], revision: int) -> bool:
     """Return True if a job has resumed a run after the time of its soft deletion, as a client of 0.4.0 can."""
-    deleted_ms, attempts = run.custom[DELETED_PROPERTY], await read_attempts(backend, run.id, revision)
+    deleted_ms = run.custom[DELETED_PROPERTY]
     if isinstance(deleted_ms, int) and any(
-        each.time_ms > deleted_ms for each in attempts if each.id != CREATOR and not each.hides
+        each.time_ms > deleted_ms for each in attempts if not each.is_creator and not each.hides
     ):
         return True
     # Its `md.resume` records no attempt, but it writes the fence while the run has the mark.
-    (item, fence), _ = await backend.db.snapshot([backend.keys.object(run.id), backend.keys.fence(run.id)], revision)
+    (item, fence), _ = await db.snapshot([db.keys.object(run.id), db.keys.fence(run.id)], revision)
     with suppress(StaleRevision):
-        if item is not None and fence is not None and (then := await state_at(backend.db, item, fence.mod_revision)):
+        if item is not None and fence is not None and (then := await state_at(db, item, fence.mod_revision)):
             return bool(decode_object(then).custom.get(DELETED_PROPERTY) == deleted_ms)
     return False
 
 
-def guess_exported_attempts(attempts: Sequence[StoredAttempt], updated_ms: int) -> list[StoredAttempt]:
+def guess_exported_attempts(attempts: Sequence[A], updated_ms: int) -> list[A]:
     """Return those of a run's attempts that an export of 0.4.0 has seen. It lists none, but each updated the run."""
-    return [attempt for attempt in attempts if attempt.id == CREATOR or attempt.time_ms <= updated_ms]
+    return [attempt for attempt in attempts if attempt.is_creator or attempt.time_ms <= updated_ms]
 
 
-def guess_discarded(resume: StoredAttempt, step: int, logged_ms: int, *, is_repeated: bool) -> bool:
+def guess_discarded(resume: Attempt, step: int, logged_ms: int, *, is_repeated: bool) -> bool:
     """Return True if a resume that deleted what it cut off is why a source lacks a point or a file of its copy.
 
     That is so if it was logged before the resume, or, since clocks differ, if the source ``is_repeated`` at such steps.

@@ -1,4 +1,4 @@
-"""Consistency checker for a metadata store: ``python -m synod.metadata.maintenance.check ENDPOINTS [PREFIX]``.
+"""Consistency checker for a metadata store, behind ``synod md check``.
 
 It reads the whole store at one revision and reports every broken invariant: one-sided or dangling edges; missing, stale
 or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
@@ -9,9 +9,7 @@ and stages that differ from their pins.
 
 from __future__ import annotations
 
-import asyncio
 import math
-import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
@@ -19,8 +17,7 @@ from typing import Final
 
 import msgspec
 
-from replica.client import AsyncStore, KeyValue, SynodError, connect_async
-from replica.text.output import printable
+from replica.client import AsyncStore, KeyValue
 from replica.text.plurals import counted
 from synod.metadata.assets.promotion_log import decode_promotion
 from synod.metadata.backend import Backend
@@ -466,26 +463,3 @@ class _Checker:
         self.report.records += 1
         if leading_id(self.keys.audit, item.key) >= item.create_revision or item.version != 1:
             self.report.add(f"audit record {item.key!r} was modified, or its hint is not before its commit")
-
-
-def main(arguments: list[str]) -> int:
-    """Run the checker, and return the exit status: 0 if consistent, 1 for faults, 5 if the store is unreadable."""
-    if not 1 <= len(arguments) <= 2:
-        sys.stderr.write("usage: python -m synod.metadata.maintenance.check ENDPOINTS [PREFIX]\n")
-        return 2
-
-    async def run() -> Report:
-        async with connect_async(arguments[0]) as store:
-            return await check(store, prefix=arguments[1] if len(arguments) == 2 else PREFIX)
-
-    try:
-        report = asyncio.run(run())
-    except SynodError as error:
-        sys.stderr.write(f"Error: {printable(str(error))}\n")
-        return 5
-    sys.stdout.write("".join(f"{printable(line)}\n" for line in (*report.faults, str(report))))
-    return 1 if report.count else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

@@ -26,7 +26,6 @@ from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import decode_address, decode_object, encode
 from synod.metadata.storage.file_access import path_in
 from synod.metadata.storage.file_paths import pinned_root, to_location
-from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OBJECTS: Final = 16
@@ -81,8 +80,7 @@ class Relocation:
             return verify_files(obj, options, digests=False)[1]
 
         report, db, unmoved = RelocationReport(), self._db, set[bytes]()
-        (layout,), revision = await db.snapshot([db.keys.layout])
-        db.check_layout(layout)
+        revision = await db.revision()
         async for page in db.scan_prefix(db.keys.objects, revision):
             changes = [(item, change[1]) for item in page if (change := self._change(item))]
             results = await map_in_threads(verify, [after for _, after in changes])
@@ -167,7 +165,7 @@ class Relocation:
             if before.type.startswith(RESERVED):
                 root, path = split_address(decode_address(item))
                 before = replace(before, uri=root + path)  # whichever root this process has
-                becomes_relative = self._db.layout >= LAYOUT_3 and not root and path[:-1].startswith(self._new)
+                becomes_relative = not root and path[:-1].startswith(self._new)
             after = replace(after, uri=self._move(before.uri))
         return (before, after) if becomes_relative or after != before else None
 

@@ -9,16 +9,15 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from synod.metadata.legacy.chunks import ChunkStore, decode_chunk
 from synod.metadata.metrics.columns import by_step, decode_column
 from synod.metadata.metrics.rows import Tail, TailReader
-from synod.metadata.metrics.series import SeriesReader
+from synod.metadata.metrics.series import ChunkSource, SeriesReader
 from synod.metadata.metrics.summaries import decode_summary, watermark_of
 from synod.metadata.model import Point
 from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import CONVERTED, MERGED_WRITER, trailing_id
-from synod.metadata.storage.point_keys import chunk_name, parse_column
+from synod.metadata.storage.point_keys import chunk_name, decode_chunk, parse_column
 
 OBJECTS_AT_ONCE: Final = 32
 
@@ -44,7 +43,7 @@ class _StoredPoints(NamedTuple):
 class BulkPointReader:
     """Reads the points of whole objects, in the order of `SeriesReader.batches`."""
 
-    def __init__(self, db: Database, tails: TailReader, chunks: ChunkStore, series: SeriesReader) -> None:
+    def __init__(self, db: Database, tails: TailReader, chunks: ChunkSource, series: SeriesReader) -> None:
         self._db, self._keys = db, db.keys
         self._tails, self._chunks, self._series = tails, chunks, series
 

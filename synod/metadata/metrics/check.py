@@ -10,7 +10,6 @@ from collections.abc import Callable, Container, Sequence
 import msgspec
 
 from replica.client import KeyValue
-from synod.metadata.legacy.chunks import decode_chunk
 from synod.metadata.metrics.columns import decode_column
 from synod.metadata.metrics.envelopes import decode_envelope
 from synod.metadata.metrics.name_lists import list_digest
@@ -21,7 +20,7 @@ from synod.metadata.model import Point
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.id_scan import id_batches
 from synod.metadata.storage.keys import CONVERTED, id_range, leading_id
-from synod.metadata.storage.point_keys import parse_column
+from synod.metadata.storage.point_keys import decode_chunk, parse_column
 
 
 class _Statistics:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from synod.metadata.metrics.merger import Merger
-from synod.metadata.metrics.rows import TAIL_WEIGHT, RowWriter, Series
+from synod.metadata.metrics.rows import RowWriter, Series
 from synod.metadata.metrics.series import STEP_MAX, SeriesReader
 from synod.metadata.metrics.summaries import SummaryStore, WriterSummary, point_order
 from synod.metadata.model import Point
@@ -29,12 +29,10 @@ BATCH_OPERATIONS: Final = 5
 
 
 class _Cursor(msgspec.Struct, frozen=True, array_like=True):
-    """Upper bounds of the points that MLflow's API has stored, and the weight of its rows since a merge was due."""
+    """Upper bounds of the points that MLflow's API has stored."""
 
     step: int = -STEP_MAX - 1
     time_ms: int = 0
-    weight: int = 0
-    """Only consoles of release 0.4 merge by it."""
 
     def may_hold(self, point: Point) -> bool:
         return point.step <= self.step and point.time_ms <= self.time_ms
@@ -83,7 +81,7 @@ class DistinctRows:
         txn.extend(puts)
         step = max(cursor.step, *[points[-1].step for _, points in series])
         time_ms = max(cursor.time_ms, *[point.time_ms for _, points in series for point in points])
-        txn.put(key, encode(_Cursor(step, time_ms, cursor.weight % TAIL_WEIGHT + add.delta)))
+        txn.put(key, encode(_Cursor(step, time_ms)))
 
     async def _prepare(
         self, owner: int, cursor: _Cursor | None, series: Sequence[Series], revision: int

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from replica.client import Compare, Get, KeyValue
-from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transacted, Transaction
 from synod.metadata.model.errors import NotFound, resumed_elsewhere
 from synod.metadata.storage.database import Database
@@ -42,8 +41,7 @@ class OwnerGuard:
     ) -> tuple[Transacted, list[KeyValue | None]]:
         """Send a transaction. If a condition fails, the list has the items at `keys`, and then those at ``reads``."""
         txn = Transaction((*conditions, *self.conditions), tuple(writes), tuple(map(Get, (*self.keys, *reads))))
-        with bulk_writes():
-            response = await (self._db.execute(txn) if resend else self._db.store.execute(txn))
+        response = await self._db.execute(txn, resend=resend)
         assert isinstance(response, Transacted)
         self._db.observe(response.revision)
         return response, [got.item for got in response.results if isinstance(got, Got)]
@@ -68,6 +66,6 @@ class OwnerGuard:
 
 
 async def write_fenced(db: Database, owner: int, writes: Sequence[Simple], fence: Fence) -> None:
-    """Commit idempotent writes that suit any layout. Raises `NotFound` and `RunLost`."""
+    """Commit idempotent writes. Raises `NotFound` and `RunLost`."""
     while not await OwnerGuard(db, owner, fence).write_all(writes):
         pass

@@ -15,13 +15,12 @@ from typing import Annotated, Any, Final, TypeAlias, cast
 import msgspec
 
 from replica.kv.operations import Simple
-from synod.metadata.legacy.chunks import ChunkStore, by_window
 from synod.metadata.metrics.appender import Appender
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.guard import OwnerGuard
 from synod.metadata.metrics.names import flatten_metric
 from synod.metadata.metrics.rows import Series
-from synod.metadata.metrics.series import STEP_MAX, SeriesReader
+from synod.metadata.metrics.series import STEP_MAX, ChunkSource, SeriesReader
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import NAME_BYTES_MAX, Point, Ref
 from synod.metadata.model.arguments import as_dict, as_int, as_tuple, id_of
@@ -49,7 +48,7 @@ class PointStore:
     """Appends and reads metric points."""
 
     def __init__(
-        self, db: Database, appender: Appender, summaries: SummaryStore, series: SeriesReader, chunks: ChunkStore
+        self, db: Database, appender: Appender, summaries: SummaryStore, series: SeriesReader, chunks: ChunkSource
     ) -> None:
         self._db, self._appender = db, appender
         self._summaries, self._series, self._chunks = summaries, series, chunks
@@ -62,8 +61,8 @@ class PointStore:
         """Append points to the metrics of an execution or artifact, and return their number.
 
         A point is ``(step, value)`` or ``(step, value, time_ms)``. A small batch commits atomically: up to 100
-        metrics with 1,000 points each, unless their steps span a multiple of 4,096. A larger one may take several
-        transactions, so an error may leave it partly written.
+        metrics with 1,000 points each. A larger one may take several transactions, so an error may leave it partly
+        written.
 
         The last point of a metric of a model version overrides that metric in `AsyncMetadata.model_versions`.
 
@@ -76,7 +75,7 @@ class PointStore:
         """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
         series: list[Series] = []
         for name, given in chain.from_iterable(starmap(flatten_metric, as_dict(metrics, "metrics").items())):
-            for points in by_window(validate_points(name, given)):
+            if points := validate_points(name, given):
                 points.sort(key=attrgetter("step", "time_ms") if all(each.time_ms for each in points) else by_step)
                 series.append((name, points))
         await (self._appender.append(identity, series, fence) if series else self._db.open())
@@ -101,10 +100,6 @@ class PointStore:
                     raise
                 self._fences[identity] = items[-1].mod_revision if items[-1] else 0
                 return None
-
-    def forget_summaries(self, identity: int) -> None:
-        """Drop the cached summaries of an object's metrics."""
-        self._chunks.forget(identity)
 
     async def metric_names(self, ref: Ref, *, at: int | None = None) -> list[str]:
         """Return the names of an object's metrics that have points."""

@@ -1,7 +1,7 @@
 """Reads of one metric at a revision, in any layout.
 
 In commit order, its points are in converted columns, in chunks, in merged columns and in the object's tail. A read
-looks in all four, because the store may be upgraded at any time.
+looks in all four, because the store may be migrated at any time.
 """
 
 from __future__ import annotations
@@ -11,11 +11,10 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator
 from operator import attrgetter, itemgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from replica.client.ranges import FEW_KEYS
 from replica.kv.operations import prefix_end
-from synod.metadata.legacy.chunks import ChunkStore, first_changed_step
 from synod.metadata.metrics.columns import by_step, decode_column, list_columns, read_columns
 from synod.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
 from synod.metadata.metrics.rows import TailReader
@@ -23,9 +22,19 @@ from synod.metadata.metrics.summaries import watermark_of
 from synod.metadata.model import Point
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER
-from synod.metadata.storage.point_keys import column_bound
+from synod.metadata.storage.point_keys import column_bound, first_step_of_window
 
 STEP_MAX: Final = (1 << 48) - 1
+
+
+class ChunkSource(Protocol):
+    """The points of layouts 1 and 2; see `legacy.chunks.ChunkReader`."""
+
+    def read(self, owner: int, name: str, revision: int, first: int, last: int) -> AsyncIterator[list[Point]]: ...
+
+    async def list_keys(self, owner: int, name: str, revision: int) -> frozenset[bytes]: ...
+
+    async def names(self, owner: int, revision: int) -> set[str]: ...
 
 
 class Outline(NamedTuple):
@@ -38,13 +47,13 @@ class Outline(NamedTuple):
 
     def changed_from(self, omitted: frozenset[bytes]) -> int:
         """Return the step from which the omitted points differ from those of another outline."""
-        return max(-STEP_MAX, first_changed_step(omitted, self.omitted))
+        return max(-STEP_MAX, first_step_of_window(min(omitted ^ self.omitted)))
 
 
 class SeriesReader:
     """Reads the points of a metric."""
 
-    def __init__(self, db: Database, tails: TailReader, chunks: ChunkStore) -> None:
+    def __init__(self, db: Database, tails: TailReader, chunks: ChunkSource) -> None:
         self._db, self._keys = db, db.keys
         self._tails, self._chunks = tails, chunks
 

@@ -1,7 +1,7 @@
 """Metric summaries: the last, smallest and greatest value of each metric, with their steps.
 
 The merger keeps one summary of each metric, and a read adds the object's tail and any summaries of other writers
-(`chunks`). Every stored summary is indexed by its statistics. The index may have extra entries (one writer's maximum
+(layout 2). Every stored summary is indexed by its statistics. The index may have extra entries (one writer's maximum
 need not be the overall maximum) and misses only objects with a tail, so queries add those and recheck the summaries.
 
 The minimum and maximum ignore NaN. Of points with the same step, the last to commit is the last value.
@@ -215,10 +215,6 @@ class SummaryStore:
         self.tail_summaries = TailSummaryStore(db, self.tails, WriterSummary, add_rows)
         self._summarized_revision = summarized_revision
 
-    def index_entries(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
-        """Return the index keys of one writer's summary."""
-        return index_entries(self._keys, owner, writer, of)
-
     async def summaries(
         self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
     ) -> Summaries:
@@ -270,7 +266,7 @@ class SummaryStore:
     async def with_summaries(self, revision: int, at: int | None) -> int:
         """Return a revision at which all points are summarized: ``revision``, or a newer one if ``at`` is None.
 
-        The first such call may upgrade the layout. Raises `StaleRevision` if ``at`` precedes that.
+        The first such call migrates a store of layout 1. Raises `StaleRevision` if ``at`` precedes that.
         """
         return await self._summarized_revision(revision, at)
 

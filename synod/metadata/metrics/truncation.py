@@ -6,19 +6,16 @@ process dies, the next resume finishes the removal.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
 from replica.client import Delete
-from synod.metadata.legacy.chunks import ChunkStore
 from synod.metadata.metrics import columns, envelopes
 from synod.metadata.metrics.archive import point_key
 from synod.metadata.metrics.guard import Fence
 from synod.metadata.metrics.merger import Merger
 from synod.metadata.metrics.names import is_system_metric
-from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.rewrite import Rewrite, run_rewrite
 from synod.metadata.metrics.summaries import (
     WriterSummary,
@@ -33,16 +30,16 @@ from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import MERGED_WRITER, trailing_id
 
 _Predicate: TypeAlias = Callable[[Point], bool]
-_Selector: TypeAlias = Callable[[str, float], _Predicate | None]
+_Selector: TypeAlias = Callable[[str, int], _Predicate | None]
 """Says which points of a metric go, if any, given its name and a bound of its steps."""
 
 
 class PointTruncator:
     """Removes points of a run. It sees what this client has seen."""
 
-    def __init__(self, db: Database, points: PointStore, merger: Merger, chunks: ChunkStore) -> None:
+    def __init__(self, db: Database, merger: Merger, convert_chunks: Callable[[int], Awaitable[None]]) -> None:
         self._db, self._keys = db, db.keys
-        self._points, self._merger, self._chunks = points, merger, chunks
+        self._merger, self._convert_chunks = merger, convert_chunks
 
     async def truncate(
         self,
@@ -57,7 +54,7 @@ class PointTruncator:
         With ``only``, just the points go that it returns for their metric. So what others append meanwhile stays.
         """
 
-        def select(name: str, last_step: float) -> _Predicate | None:
+        def select(name: str, last_step: int) -> _Predicate | None:
             progress()
             if last_step < step or is_system_metric(name):
                 return None
@@ -66,16 +63,9 @@ class PointTruncator:
             keys = set(map(point_key, only(name)))
             return (lambda point: point.step >= step and point_key(point) in keys) if keys else None
 
-        if self._chunks.in_use:
-            (layout,), revision = await self._db.snapshot([self._keys.layout])
-            self._db.check_layout(layout)
-            for name in await self._points.metric_names(identity, at=revision):
-                if goes := select(name, math.inf):
-                    await self._chunks.remove(identity, name, goes, fence, revision)
-        if not self._chunks.in_use:
-            await self._chunks.convert_object(identity)
-            await self._merger.merge(identity)
-            await run_rewrite(self._db, identity, partial(self._truncate_columns, select, progress), fence)
+        await self._convert_chunks(identity)  # only columns can be cut
+        await self._merger.merge(identity)
+        await run_rewrite(self._db, identity, partial(self._truncate_columns, select, progress), fence)
 
     async def _truncate_columns(self, select: _Selector, progress: Callable[[], None], rewrite: Rewrite) -> None:
         stored = await self._db.read_prefix(self._keys.summaries_of(rewrite.owner), rewrite.revision)

@@ -27,7 +27,6 @@ from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
 from synod.metadata.storage.holds import ScopedLease, new_hold_id
 from synod.metadata.storage.identity import StoreIdentity
-from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder
 
 PIN_TTL_S: Final = 60.0
@@ -99,7 +98,7 @@ class FileRegistry:
             uri,
             await self.identity.ensure(),
             now_ms(),
-            self._db.layout >= LAYOUT_3,
+            True,
             [file["name"] for file in manifest.get("files", ())] if uri.endswith("/") else [],
             manifest.get("external", {}).get("name", ""),
         )
@@ -125,7 +124,7 @@ class FileRegistry:
             txn.delete(self._keys.reference(old.group, before.id))
             if (path := path_of(before)) and has_brought(before, path):
                 txn.put(self._keys.release(path), encode(Release(before.uri, now_ms())))
-        if new is not None and after is not None and self._db.layout >= LAYOUT_3:
+        if new is not None and after is not None:
             txn.put(self._keys.reference(new.group, after.id), new.path.encode())
 
     @asynccontextmanager

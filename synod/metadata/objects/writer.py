@@ -37,7 +37,7 @@ from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
 from synod.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.keys import LAYOUT_3, EdgeCode, trailing_id
+from synod.metadata.storage.keys import EdgeCode, trailing_id
 from synod.metadata.storage.transaction import TransactionBuilder
 
 O = TypeVar("O", bound=Artifact | Execution | Context)  # noqa: E741 - an object
@@ -231,8 +231,6 @@ class ObjectWriter:
     def _with_address(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject) -> AnyObject:
         """Return an object with its URI in the stored form."""
         if not (isinstance(after, Artifact) and after.uri and after.type.startswith(RESERVED)):
-            return after
-        if self._db.layout < LAYOUT_3:
             return after
         if isinstance(before, Artifact) and before.uri == after.uri:
             # This client may have another root, or see the same one at another path.

@@ -119,8 +119,8 @@ class Finder:
     ) -> tuple[Page, dict[int, RelatedData]]:
         """Like `find`, and also return the metrics, tags and parameters of each result, by id.
 
-        In a store of layout 1, metrics are missing until a query filters or sorts by them. That query upgrades the
-        layout and locks out earlier releases, which merely viewing a page must not do.
+        In a store of layout 1, metrics are missing until a query filters or sorts by them. That query migrates the
+        store, which merely viewing a page must not do.
         """
         found, plan = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True

@@ -51,7 +51,7 @@ from synod.metadata.storage.audit_records import IMPORT_ACTION, IS_IMPORTING, St
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.caches import StoreCaches
 from synod.metadata.storage.codec import encode
-from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
+from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, NONCE_BIT, Keys, trailing_id
 from synod.metadata.storage.past_states import record_past_states
 from synod.metadata.storage.pins import PinReader
 from synod.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
@@ -108,6 +108,22 @@ def reclaiming(*, when: bool = True) -> Iterator[None]:
         _reclaiming.set(outer)
 
 
+_migrating: Final = ContextVar("migrating", default=False)
+
+
+@contextmanager
+def migrating() -> Iterator[None]:
+    """Mark this task's reads and writes as the migration's own, even if a transaction that it builds has started it."""
+    outer, txn = _migrating.get(), _building.get()
+    _migrating.set(True)
+    _building.set(None)
+    try:
+        yield
+    finally:
+        _migrating.set(outer)
+        _building.set(txn)
+
+
 class Database:
     """The key range of one metadata store. All other components read and write through it."""
 
@@ -125,8 +141,12 @@ class Database:
         self.pins = PinReader(self, is_anonymous=self.user is not None)
         self.guard_registry: Callable[[TransactionBuilder], Awaitable[None]] | None = None
         """Called for each transaction with `TransactionBuilder.registry_changes`, once it is built."""
+        self.run_migration: Callable[[], Awaitable[object]] | None = None
+        """Converts what is left of an old layout. Without it, a write to a store of an old layout is refused."""
         self.layout = 0
-        """The layout version as last read; 0 until the store is open. Another client may have upgraded it since."""
+        """The layout version as last read; 0 until the store is open. Another client may have migrated it since."""
+        self.has_original_layout = False
+        """The store was created with the current layout, so it has nothing to migrate."""
         self.layout_revision = 0
         """The revision of the layout key, which every write compares; 0 until the store is open."""
         self.newest_revision = 0
@@ -138,6 +158,9 @@ class Database:
         self._team = team_of_prefix(prefix)
         self._created = 0
         """The revision that created the layout key; 0 until the store is open."""
+        self._migrated = "", 0
+        """The cluster and the layout's revision for which the migration is known to be complete."""
+        self._migration_lock = asyncio.Lock()
         self._was_full = False
         self._open_lock = asyncio.Lock()
         self._serials = SerialAllocator(lambda count: self.store.add(self.keys.serials, count))
@@ -224,23 +247,29 @@ class Database:
                 f"the keys under {self.keys.prefix!r} have layout {found!r}, this package writes {LAYOUT}"
             )
         self.layout, self.layout_revision = int(item.value), item.mod_revision
-        self._created = item.create_revision
+        self._created, self.has_original_layout = item.create_revision, self.layout == LAYOUT and item.version == 1
 
     def _require_same_team(self, layout: KeyValue | None) -> None:
         if self._team and self._created and (layout is None or layout.create_revision != self._created):
             raise TeamRemoved(f"the team '{self._team}' was removed after this client had opened its store")
 
-    async def upgrade_layout(self, layout: int = LAYOUT_2) -> None:
-        """Raise the layout version to at least ``layout``, which locks out the releases that do not support it."""
-        key, current = self.keys.layout, b"%d" % layout
-        while True:
-            item = await self.get_key(key)
-            self.check_layout(item)
-            if item is None or self.layout >= layout:
+    @property
+    def _may_need_migration(self) -> bool:
+        """A restore can bring back an old layout, or a migration that was under way."""
+        is_known = self.has_original_layout or self._migrated == (self.store.cluster, self.layout_revision)
+        return bool(self.layout_revision) and not is_known and not _migrating.get()
+
+    async def migrate(self) -> None:
+        """Complete the migration to the current layout. Raises `WrongLayout`."""
+        await self.open()
+        async with self._migration_lock:
+            if not self._may_need_migration:
                 return
-            unchanged = Compare(key, "mod", "=", item.mod_revision)
-            upgrade = Transaction((unchanged,), (Put(key, current),), ())
-            await self.execute(upgrade)
+            if self.run_migration is not None:
+                await self.run_migration()
+                self._migrated = self.store.cluster, self.layout_revision
+            elif self.layout < LAYOUT:
+                raise WrongLayout(f"the keys under {self.keys.prefix!r} have an old layout: run `synod md upgrade`")
 
     async def revision(self) -> int:
         """Return the newest revision. A read at it sees every write that was acknowledged before this call."""
@@ -467,10 +496,16 @@ class Database:
             return msgspec.structs.replace(result, revision=revision, created=result.created or revision)
         return result
 
-    async def execute(self, operation: Put | Transaction) -> object:
-        """Execute an idempotent operation, with `retry`. It does not time out behind this client's own upload."""
+    async def execute(self, operation: Put | Transaction, *, resend: bool = True) -> object:
+        """Execute an operation. It does not time out behind this client's own upload.
+
+        With ``resend`` it uses `retry`, so the operation must be idempotent. A store of an old layout is migrated
+        first. A transaction that was built before that then fails its comparison of the layout, and is built again.
+        """
+        if self._may_need_migration:
+            await self.migrate()
         with bulk_writes():
-            return await self._execute(operation)
+            return await (self._execute(operation) if resend else self.store.execute(operation))
 
     async def _execute(self, operation: Put | Transaction) -> object:
         txn = operation if isinstance(operation, Transaction) else Transaction((), (operation,), ())
@@ -572,8 +607,7 @@ class _Call(Generic[R]):
             result = await self._build(txn)
             if txn.registry_changes and db.guard_registry is not None:
                 await db.guard_registry(txn)
-            if db.layout >= LAYOUT_3:
-                await record_past_states(db.keys, txn)
+            await record_past_states(db.keys, txn)
             return result
         finally:
             _building.set(outer)

@@ -20,7 +20,7 @@ from synod.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
 from synod.metadata.storage.index_keys import encode_value, rank_of
 
 LAYOUT_2: Final = 2
-"""Adds metric summaries. No store is upgraded beyond it implicitly."""
+"""Adds metric summaries."""
 
 LAYOUT_3: Final = 3
 """Adds metric rows and columns, the history of objects, and files that belong to one store."""
@@ -29,7 +29,7 @@ LAYOUT: Final = LAYOUT_3
 """The layout of a new store; incremented by any change other than an addition."""
 
 FIRST_LAYOUT: Final = 1
-"""The oldest supported layout. It lacks metric summaries, which the first query of metrics backfills."""
+"""The oldest supported layout. It lacks metric summaries. `legacy.migration` converts it."""
 
 PREFIX_BYTES_MAX: Final = 40
 PLAIN_BYTES_MAX: Final = 96

@@ -86,7 +86,7 @@ class ProtectionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     format: int = FORMAT
     rules: tuple[ProtectionRule, ...] = ()
     protects_versions: bool = False
-    """A maintainer has called `protect_versions`, so no writer can undo that."""
+    """A maintainer has called `freeze_versions`, so no writer can undo that."""
 
 
 class PinTarget(msgspec.Struct, frozen=True):

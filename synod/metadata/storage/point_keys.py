@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from synod.metadata.storage.keys import CONVERTED, Keys, hexadecimal
+import msgspec
+
+from synod.metadata.model import Point
+from synod.metadata.storage.keys import CONVERTED, Keys
+
+WINDOW_STEPS: Final = 4096
+"""The steps of one window. A chunk, the record of points in layouts 1 and 2, lies within one."""
+
+decode_chunk: Final = msgspec.msgpack.Decoder(list[Point]).decode
 
 _STEP_BIAS: Final = 1 << 48
 _SUFFIX_BYTES: Final = 38
@@ -39,20 +47,13 @@ def column_key(sequence: bytes, number: int, first_step: int, last_step: int, si
     return column_bound(sequence, number) + b"%013x%013x%04x" % (first_step + _STEP_BIAS, last_step + _STEP_BIAS, size)
 
 
-def chunk_key(window: bytes, serial: int, time_ms: int | None = None) -> bytes:
-    """Return the key of a chunk, given the prefix of its window. MLflow's API orders its own by greatest timestamp."""
-    return window + (
-        hexadecimal(serial) if time_ms is None else b"t" + max(0, time_ms).to_bytes(8) + serial.to_bytes(7)
-    )
-
-
 def window_prefix(chunk: bytes) -> bytes:
     return chunk[:-16]
 
 
-def window_number(chunk: bytes) -> int:
+def first_step_of_window(chunk: bytes) -> int:
     digits = chunk[-30:-17]
-    return int(digits[1:], 16) - _STEP_BIAS if digits.startswith(b"-") else int(digits, 16)
+    return WINDOW_STEPS * (int(digits[1:], 16) - _STEP_BIAS if digits.startswith(b"-") else int(digits, 16))
 
 
 def chunk_name(keys: Keys, chunk: bytes) -> str | None:

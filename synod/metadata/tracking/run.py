@@ -20,12 +20,11 @@ from synod.metadata.model.arguments import storable_text
 from synod.metadata.model.errors import InvalidValue, WrongState
 from synod.metadata.objects.input_records import enter_run, run_key
 from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
-from synod.metadata.tracking.artifacts.file_queue import FileQueue
 from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.links import find_console, html_link, run_url
 from synod.metadata.tracking.processes.failures import as_exception
 from synod.metadata.tracking.processes.owner import Owner
-from synod.metadata.tracking.processes.worker import Participant, RunHandle, Worker
+from synod.metadata.tracking.processes.worker import Participant, RunHandle
 from synod.metadata.tracking.recorder import Recorder, RunConfig
 from synod.metadata.tracking.result import DeclaredResult
 from synod.metadata.tracking.starter import RunSpec, RunStarter
@@ -433,41 +432,6 @@ class Run:
             self._relative_steps,
             self._console,
         )
-
-    # Steps of the methods above. They are public only because releases have exported them.
-
-    store_artifact = delegate("_recorder", Recorder.store_artifact)
-    store_model = delegate("_recorder", Recorder.store_model)
-    knows = delegate("_result", DeclaredResult.knows)
-    verify = delegate("_result", DeclaredResult.verify)
-    record_completion = delegate("_owner", Owner.record_completion)
-    upload_end = delegate("_owner", Owner.upload_end)
-
-    def pending_files(self, error: BaseException | None = None) -> FileQueue | None:
-        """Return the files to wait for before the run completes; None in a worker."""
-        return self._owner.pending_files(error) if self.is_owner else None
-
-    def record_end(self, error: BaseException | None) -> str | None:
-        """Write the result to the spool, and return the state; None in a worker, or if the run has ended."""
-        return self._owner.record_end(error) if self.is_owner else None
-
-    def abandon(self) -> None:
-        """Release the spool without uploading it. Does nothing once the run's end has been uploaded."""
-        if self.is_owner:
-            self._owner.close(uploaded=False)
-
-    def worker(self) -> Worker | None:
-        """Return this process's worker, or None in the owner."""
-        return role.worker() if isinstance(role := self._role, Participant) else None
-
-    def leave(self, error: BaseException | None) -> bool:
-        """Upload the log of a rank other than 0. Returns False in other processes, or if repeated."""
-        return self._last_role is not None and isinstance(role := self._role, Participant) and role.leave(error)
-
-    async def upload_if_independent(self) -> None:
-        """After `leave`: start the attempt of a task whose rank 0 never came, and upload its spool."""
-        if isinstance(role := self._role, Participant):
-            await role.upload_if_independent(self._backend)
 
 
 def run_config(options: Options, exit_timeout_s: float | None = None, **settings: Any) -> RunConfig:

@@ -61,7 +61,7 @@ class BulkPointWriter:
     async def _write(self, owner: int) -> None:
         backend, first, appended = self._backend, {}, {}
         for name, points in self._buffer[owner].items():
-            if backend.chunks.in_use or (owner, name) in self._begun or len(points) > MERGE_POINTS_MAX:
+            if (owner, name) in self._begun or len(points) > MERGE_POINTS_MAX:
                 appended[name] = points
             else:
                 first[name] = points
@@ -73,9 +73,8 @@ class BulkPointWriter:
             appended |= await self._unwritten(owner, first)
         if appended:
             await backend.appender.append(owner, appended.items())
-            if not backend.chunks.in_use:
-                await backend.merger.wait(owner)
-                await backend.merger.merge(owner)
+            await backend.merger.wait(owner)
+            await backend.merger.merge(owner)
 
     async def _write_columns(self, owner: int, metrics: Mapping[str, list[Point]]) -> None:
         """Write each metric atomically. Rows that are uploaded meanwhile lie above its watermark, and stay visible."""

@@ -80,7 +80,7 @@ class ConflictResolver:
         items, revision = await metadata.backend.db.snapshot(keys) if keys else ([], 0)
         ids = {key: int(item.value) for key, item in zip(keys, items, strict=True) if item is not None}
         holders: dict[bytes | None, AnyObject | None] = {}
-        holders.update(zip(ids, await metadata.objects_at(list(ids.values()), revision), strict=True))
+        holders.update(zip(ids, await metadata.backend.reader.objects_at(list(ids.values()), revision), strict=True))
         return [
             await self._decide(record, holders.get(name), holders.get(external))
             for record, name, external in zip(batch, names, externals, strict=True)

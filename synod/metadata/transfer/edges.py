@@ -43,7 +43,9 @@ class EdgeLoader:
             report.left_out["edges to what was not brought along"] += len(batch) - len(joined)
         ends = {edge: (decisions[edge.source].id, decisions[edge.target].id) for edge in joined}
         revision = await metadata.revision()
-        stored = await metadata.fetch_all([self._keys.edge(edge.kind, *ends[edge])[0] for edge in ends], revision)
+        stored = await metadata.backend.db.fetch_all(
+            [self._keys.edge(edge.kind, *ends[edge])[0] for edge in ends], revision
+        )
         absent = [edge for edge, item in zip(ends, stored, strict=True) if item is None or _confirms(edge, item)]
         report.there["edges"] += len(ends) - len(absent)
         missing = [edge for edge in absent if not (self._may_be_moved(edge) and await self._is_moved(edge, revision))]

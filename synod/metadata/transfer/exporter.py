@@ -55,7 +55,7 @@ OBJECTS_AT_ONCE: Final = 128
 
 async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
     """Return an identifier of a store: the hash of its first audit record."""
-    async for page in metadata.scan_prefix(metadata.keys.audit, revision):
+    async for page in metadata.backend.db.scan_prefix(metadata.keys.audit, revision):
         # A later record may sort before the first. Earlier releases went by key, and their stores keep that identifier.
         first = min(page, key=lambda item: item.create_revision)
         if trailing_id(first.key) < NONCE_BIT:
@@ -82,7 +82,7 @@ async def export(
     If the client may write, automatic compaction is deferred until the iterator ends or is closed.
     """
     async with hold_revisions(metadata.store):
-        revision = await metadata.at(at)
+        revision = await metadata.backend.db.at(at)
         async for record in export_revision(
             metadata, revision, type, filter, kind=kind, traces=traces, on_problem=on_problem
         ):
@@ -137,7 +137,7 @@ async def _object_records(
         types.add((found.kind, found.type))
     # Export versions in order, which an import preserves if it has to renumber them.
     chosen = sorted(versions, key=versions.__getitem__)
-    for typedef in await metadata.types_at(revision):
+    for typedef in await metadata.backend.types.types_at(revision):
         if (typedef.kind, typedef.name) in types or not (type or filter or kind):
             yield msgspec.convert(typedef, TypeRecord, from_attributes=True)
     resumed, forks = set(), []
@@ -181,7 +181,9 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
     exported = set()
     origin = await origin_of(metadata, revision) if ids else ""
     for batch in batched(ids, OBJECTS_AT_ONCE):
-        stored, tags = await asyncio.gather(metadata.objects_at(batch, revision), metadata.tags_at(batch, revision))
+        stored, tags = await asyncio.gather(
+            metadata.backend.reader.objects_at(batch, revision), metadata.backend.tags.tags_at(batch, revision)
+        )
         objects = [found for found in stored if found is not None]
         assert len(objects) == len(batch), "they were found at this revision"
         objects = await metadata.backend.db.pins.for_export(objects, revision)

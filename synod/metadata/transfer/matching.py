@@ -54,7 +54,7 @@ class Matcher:
         self.own_origin = self.own_origin or await origin_of(metadata, revision)
         candidates = await self._candidates(batch, revision)
         ids = sorted({identity for own in candidates.values() for _, identity in own})
-        objects = {obj.id: obj for obj in await metadata.objects_at(ids, revision) if obj is not None}
+        objects = {obj.id: obj for obj in await metadata.backend.reader.objects_at(ids, revision) if obj is not None}
         provenance = await read_provenance(metadata.backend, self.own_origin, list(objects.values()), revision)
         matches = {}
         for record in batch:
@@ -88,7 +88,7 @@ class Matcher:
                 lookups.append((record.id, "external id", keys.external(stand_in_id(record.id, record.create_time_ms))))
             if record.kind == "execution" and (key := name_key(self._metadata, self._types, record)):
                 lookups.append((record.id, "name", key))
-        items = await self._metadata.fetch_all([key for _, _, key in lookups], revision)
+        items = await self._metadata.backend.db.fetch_all([key for _, _, key in lookups], revision)
         found: dict[str, list[tuple[str, int]]] = {}
         for record in batch:
             found[record.id] = [("birth", born)] if (born := native_id(uid_of(source, record))) else []

@@ -126,7 +126,9 @@ class ImportPlanner:
 
     async def _read_types(self) -> int:
         revision = await self._metadata.revision()
-        self.types = {(typedef.kind, typedef.name): typedef for typedef in await self._metadata.types_at(revision)}
+        self.types = {
+            (typedef.kind, typedef.name): typedef for typedef in await self._metadata.backend.types.types_at(revision)
+        }
         for record in self._source.types:
             if (here := self.types.get((record.kind, record.name))) and not record.name.startswith(RESERVED):
                 merged = msgspec.structs.replace(here, properties=record.properties | here.properties)

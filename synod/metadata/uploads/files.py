@@ -14,7 +14,6 @@ from synod.metadata.model.errors import WrongState
 from synod.metadata.model.identifiers import external_id_of, padded_native_id
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.storage.file_paths import STORES, FilePath, enclosing_paths, hash_path, parse_path
-from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.transaction import TransactionBuilder
 
 
@@ -45,8 +44,8 @@ async def register_upload(
     if (owner := await txn.peek(owner_key)) is None and not is_known:
         return None
     is_private = path.directory.startswith(f"{STORES}/")
-    is_recent = is_private if owner is None else owner.create_revision > backend.db.layout_revision
-    indexed = backend.db.layout >= LAYOUT_3 and is_recent
+    # An owner from before the migration may be needed by an artifact that has no reference key.
+    indexed = is_private if owner is None else owner.create_revision > backend.db.layout_revision
     if (item := await txn.get(keys.registration(path))) is not None:
         earlier = msgspec.msgpack.decode(item.value, type=Registration)
         return earlier if path.kind != "mlflow" else replace(earlier, uri=uri, time_ms=now_ms(), indexed=indexed)

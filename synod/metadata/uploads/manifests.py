@@ -33,7 +33,7 @@ from synod.metadata.objects.file_registry import Content, Registration, Release,
 from synod.metadata.storage.codec import decode_object, decode_type, encode
 from synod.metadata.storage.file_access import require_inside
 from synod.metadata.storage.file_paths import FilePath, parse_path
-from synod.metadata.storage.keys import LAYOUT_3, trailing_id, type_prefix
+from synod.metadata.storage.keys import trailing_id, type_prefix
 from synod.metadata.storage.transaction import TransactionBuilder
 
 INLINE_BYTES_MAX: Final = 64 << 10
@@ -282,7 +282,7 @@ async def complete_manifest(backend: Backend, identity: int, root: str) -> None:
     db, keys = backend.db, backend.keys
     (item,), revision = await db.snapshot([keys.object(identity)], db.newest_revision)
     version = None if item is None else decode_object(item)
-    if not isinstance(version, Artifact) or (path := path_of(version)) is None or db.layout < LAYOUT_3:
+    if not isinstance(version, Artifact) or (path := path_of(version)) is None:
         return
     prefix, holder = keys.file_records_of(path.group)[0], Holder(version, path)
     directory = _directory_of(path, is_directory=holder.is_directory)

@@ -3,7 +3,6 @@
 import inspect
 from functools import cached_property, wraps
 
-from replica.client import Get
 from synod.metadata.storage.transaction import TransactionBuilder
 
 TTL_S = 3600
@@ -221,7 +220,6 @@ WRITES = {
     "protect": lambda s: s.md.protect("live"),
     "unprotect": lambda s: s.md.unprotect("live"),
     "freeze_versions": lambda s: s.md.freeze_versions(),
-    "protect_versions": lambda s: s.md.protect_versions(),
     "set_stage": lambda s: s.md.set_stage(s.version, "Production"),
     "rollback": lambda s: s.md.rollback(s.moved),
     "log_metrics": lambda s: s.md.log_metrics(s.failed, {"loss": [(0, 1.0)]}),
@@ -235,41 +233,7 @@ WRITES = {
     "load": load,
 }
 
-LOW_LEVEL = {
-    "at": on_loop(lambda md, _: md.at(None)),
-    "serial": on_loop(lambda md, _: md.serial()),
-    "fetch": on_loop(lambda md, _: md.fetch(Get(md.keys.layout))),
-    "fetch_all": on_loop(lambda md, _: md.fetch_all([md.keys.layout, md.keys.serials], 0)),
-    "fetch_behind": on_loop(lambda md, run: md.fetch_behind([md.keys.types, md.keys.objects], run.revision)),
-    "scan": on_loop(lambda md, run: md.scan(md.keys.types, md.keys.types + b"z", run.revision)),
-    "scan_prefix": on_loop(lambda md, run: md.scan_prefix(md.keys.types, run.revision)),
-    "carry_out": on_loop(lambda md, _: md.carry_out("nothing", lambda txn: txn.get(md.keys.serials))),
-    "raise_layout": on_loop(lambda md, _: md.raise_layout()),
-    "find_beside": on_loop(lambda md, _: md.find_beside("Train")),
-    "known_type": on_loop(lambda md, _: md.known_type("artifact", "Data")),
-    "learn_type": on_loop(lambda md, _: md.learn_type("artifact", "Data")),
-    "learn_types": on_loop(lambda md, _: md.learn_types()),
-    "type_at": on_loop(lambda md, run: md.type_at(run.revision, "Data")),
-    "type_named": on_loop(lambda md, run: md.type_named(1, run.revision)),
-    "type_now": on_loop(lambda md, _: md.type_now("Data")),
-    "type_in": on_loop(lambda md, _: md.type_in(blind(md), "artifact", "Data")),
-    "types_at": on_loop(lambda md, run: md.types_at(run.revision)),
-    "objects_at": on_loop(lambda md, run: md.objects_at([run.id], run.revision)),
-    "revived": on_loop(lambda md, run: md.revived([run], run.revision)),
-    "tags_at": on_loop(lambda md, run: md.tags_at([run.id], run.revision)),
-    "write_tag": on_loop(lambda md, run: md.write_tag(blind(md), run.id, "a", None, "1")),
-    "summaries_at": on_loop(lambda md, run: md.summaries_at([run.id], None, run.revision)),
-    "with_summaries": on_loop(lambda md, run: md.with_summaries(run.revision, None)),
-    "figures": on_loop(lambda md, run: md.figures(run.id, 1, None)),
-    "forget_summaries": on_loop(lambda md, run: md.forget_summaries(run.id)),
-    "finish_deletions": on_loop(lambda md, _: md.finish_deletions()),
-    "remove_beside": on_loop(lambda md, run: md.remove_beside(run.id)),
-    "take_over": on_loop(lambda md, run: md.take_over(run.id, 0, None)),
-    "own_turn": on_loop(lambda md, run: md.own_turn(blind(md), run.id, 0)),
-    "append_points": on_loop(lambda md, run: md.append_points(run.id, {"loss": [(0, 1.0)]}, 0)),
-    "cut_points": on_loop(lambda md, run: md.cut_points(run.id, 0, 0)),
-    "write_owned": on_loop(lambda md, run: md.write_owned(run.id, [], 0)),
-}
+LOW_LEVEL = {"find_beside": on_loop(lambda md, _: md.find_beside("Train"))}
 """Methods that only `AsyncMetadata` has."""
 
 RUN_CALLS = {

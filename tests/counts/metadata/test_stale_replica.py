@@ -118,7 +118,6 @@ REJECTED = {
 
 WHOLE_STORE = {
     "freeze_versions",
-    "protect_versions",
     "protect",
     "unprotect",
     "reap",

@@ -78,7 +78,7 @@ ROWS = [
     of_metadata("md archive net@1"),
     of_metadata("md tag net@1 a=1 b=2"),
     of_metadata("md freeze on"),
-    of_metadata("md protect on --alias best"),
+    of_metadata("md protect-alias best"),
     of_metadata("md protect-alias best"),
     of_metadata("md protect-alias production --lift", scenes.protected),
     of_metadata("md protect-stage Staging", scenes.protected),

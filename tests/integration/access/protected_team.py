@@ -154,8 +154,8 @@ class Team:
         self.run = self.writer.last_run
         self.writer.md.set_stage(self.good, "Production")
         self.other = self.writer.log(OTHER)
-        self.admin.run("md protect on --alias production")
-        self.admin.run("md protect on --stage Production")
+        self.admin.run("md protect-alias production")
+        self.admin.run("md protect-stage Production")
 
     def directory(self, files):
         path = self.scratch / f"files-{next(self.site.numbers)}"

@@ -79,8 +79,8 @@ def test_gc_frees_a_released_copy_after_which_a_rollback_verifies_the_original(p
 
 def test_only_a_maintainer_lifts_the_protection(protected):
     team, lead = protected, protected.maintainer
-    team.admin.run("md protect on")
-    assert "only a maintainer" in team.writer.cli("md protect off").output
+    team.admin.run("md freeze on")
+    assert "only a maintainer" in team.writer.cli("md freeze off").output
     assert team.writer.form("/change/0/unprotect", alias="production").status_code == 403
     shown = json.loads(team.reader.run("md protect --json"))
     assert [pin["digest"] for pin in shown["pins"]] == [team.good.digest] * 2
@@ -88,7 +88,7 @@ def test_only_a_maintainer_lifts_the_protection(protected):
         lead.md.unprotect("production", model="net")
     with team.reader.md.watch_promotions(ALIAS) as watch:
         assert lead.form("/change/0/unprotect", alias="production").is_redirect
-        assert "stages: none" in lead.run("md protect off --stage production")
+        assert "stages: none" in lead.run("md protect-stage --lift production")
         team.writer.md.alias(ALIAS, 2)
         assert [watch.next(timeout_s=60).after_name for _ in range(2)] == ["net@1", "net@2"]
     lead.md.gc(grace_s=0)
@@ -98,14 +98,14 @@ def test_only_a_maintainer_lifts_the_protection(protected):
 
 def test_without_a_maintainer_role_a_writer_still_lifts_the_protection_of_versions(protected):
     admin, prefix = protected.admin.store, f"teams/{protected.name}/plain/"
-    Metadata(admin, prefix=prefix).protect_versions()
+    Metadata(admin, prefix=prefix).freeze_versions()
     with pytest.raises(Protected):
-        Metadata(protected.writer.store, prefix=prefix).protect_versions(False)
-    Metadata(admin, prefix=prefix).protect_versions(False)
+        Metadata(protected.writer.store, prefix=prefix).freeze_versions(False)
+    Metadata(admin, prefix=prefix).freeze_versions(False)
     admin.auth.delete_role(f"{protected.name}-maintain")  # as release 0.5.0 left a team
-    Metadata(admin, prefix=prefix).protect_versions()
-    Metadata(protected.writer.store, prefix=prefix).protect_versions(False)
-    assert not Metadata(admin, prefix=prefix).protect_versions(None)
+    Metadata(admin, prefix=prefix).freeze_versions()
+    Metadata(protected.writer.store, prefix=prefix).freeze_versions(False)
+    assert not Metadata(admin, prefix=prefix).freeze_versions(None)
 
 
 def test_a_removed_team_leaves_no_pin_to_its_namesake(protected):

@@ -45,7 +45,6 @@ CALLS = {
     "package": lambda md, t: md.package("net", [t.other]),
     "protect": lambda md, _: md.protect("production"),
     "freeze_versions": lambda md, _: md.freeze_versions(False),
-    "protect_versions": lambda md, _: md.protect_versions(False),
     "prune": lambda md, t: md.prune(t.run, keep=1, pattern="net"),
     "publish": lambda md, _: md.publish(md.draft("model", "net")),
     "purge": lambda md, t: md.purge(t.good),
@@ -88,7 +87,7 @@ FUNCTIONS = {
 COMMANDS = (
     *("alias net@production --remove", "archive net@1", "attempts {run} --detach 1", "backup {scratch}/second"),
     *("cancel {run}", "delete {run} --cascade --yes", "gc --grace 0 --unregistered", "import {scratch}/export"),
-    *("protect off --stage Production", "prune {run} --keep 1 --pattern net", "publish net@2", "purge net@1"),
+    *("protect", "prune {run} --keep 1 --pattern net", "publish net@2", "purge net@1"),
     *("restore {scratch}/second --artifacts {root}", "relocate {root} {scratch} --force", "rollback net@production"),
     *("freeze off", "protect-alias production --lift", "protect-stage Production --lift", "move {run} further"),
     *("root {scratch}", "stage net@1 None", "sync", "tag net@1 synod.stage=Staging", "upgrade"),

@@ -1,4 +1,4 @@
-"""What a rule covers and copies, and the two names for what `synod md protect` has done."""
+"""What a rule covers and copies, and the freezing of versions."""
 
 import json
 
@@ -32,9 +32,7 @@ def test_a_rule_says_what_it_covers_and_copies(team, caplog):
     assert "would copy net@2 from" in planned
     assert "would copy the data set table@1" in planned
     assert (copied(team), len(team.reader.md.protection().rules)) == (["weights"], 2)
-    assert "*@live covers the alias live of every model and every data set" in team.admin.run(
-        "md protect on --alias live"
-    )
+    assert "*@live covers the alias live of every model and every data set" in team.admin.run("md protect-alias live")
     assert "also covers data sets, and copies table@1" in caplog.text
     assert copied(team) == ["rows.csv", "weights", "weights"]
     assert json.loads(team.admin.run("md protect-alias live --json"))["copies"] == []
@@ -101,15 +99,15 @@ def test_the_models_page_lets_the_user_choose_whether_a_rule_covers_data_sets(te
     assert [rule.models_only for rule in lead.md.protection().rules if rule.alias == "live"] == [True, False]
 
 
-def test_freezing_has_its_own_name_and_a_forgotten_alias_is_pointed_out(protected):
+def test_freezing_has_its_own_name(protected):
     admin = protected.admin
     assert admin.cli("md protect-alias").exit_code == 2
     assert json.loads(admin.run("md freeze --json")) == {"frozen": False}
-    assert "this is `synod md freeze on`, which changes the protection of no alias" in admin.run("md protect on")
+    admin.run("md freeze on")
     assert admin.run("md freeze") == "the files of versions are frozen\n"
     assert "are not frozen" in admin.run("md freeze off")
     assert "are not frozen" in admin.run("md protect")
-    assert admin.md.protect_versions(None) is admin.md.freeze_versions(None) is False
+    assert admin.md.freeze_versions(None) is False
 
 
 @pytest.mark.peers

@@ -459,7 +459,7 @@ async def test_an_asyncio_program_may_upload_while_it_blocks_its_loop_and_from_a
     site.record(site.console()[0])
     store = synod.connect_async(timeout_s=60)
     async with store, synod.AsyncMetadata(store, prefix=site.prefix).execution("synod.run") as run:
-        assert run.store_artifact(b"1", "blocking", None, None)
+        assert run.recorder().store_artifact(b"1", "blocking", None, None)
         assert await run.log_artifact(b"2", "awaited")
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
             await asyncio.wrap_future(pool.submit(log_in_worker, run))
@@ -467,7 +467,7 @@ async def test_an_asyncio_program_may_upload_while_it_blocks_its_loop_and_from_a
 
 
 def log_in_worker(run):
-    assert run.store_artifact(b"3", "worker", None, None)
+    assert run.recorder().store_artifact(b"3", "worker", None, None)
 
 
 def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypatch):

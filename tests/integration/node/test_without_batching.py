@@ -34,7 +34,7 @@ async def write_concurrently(cluster, protocol, messages):
         assert (await store.get("key", consistency=consistency)).value.isdigit()
     for _ in range(3):  # followers outside the quorum may still be voting; heartbeats add too little to matter
         grown = totals(cluster) - before
-        if grown["synod_peer_messages_sent"] >= messages:
+        if grown["synod_peer_sent_messages_total"] >= messages:
             break
     return grown
 
@@ -52,5 +52,5 @@ def test_concurrent_writes_cost_the_messages_of_the_table(tmp_path, protocol):
         grown = asyncio.run(write_concurrently(cluster, protocol, at_least))
     finally:
         cluster.down(timeout_s=5.0)
-    assert grown["synod_peer_frames_sent"] >= grown["synod_peer_messages_sent"] >= at_least
+    assert grown["synod_peer_sent_frames_total"] >= grown["synod_peer_sent_messages_total"] >= at_least
     assert grown["synod_sync_seconds_count"] >= CONCURRENT

@@ -184,7 +184,7 @@ async def _read_state(md, tokens):
         return [(int(point.value), point.step) async for point in md.metric(run.id, "loss", at=revision)]
 
     tags, *series = await asyncio.gather(
-        md.tags_at([each.id for each in (*runs, *versions)], revision), *map(read_points, runs)
+        md.backend.tags.tags_at([each.id for each in (*runs, *versions)], revision), *map(read_points, runs)
     )
     token_of = {run.id: int(tags[run.id]["token"]) for run in runs}
     token_of |= {each.id: int(tags[each.id].get(TEMPLATE) or tokens[each.digest]) for each in versions}

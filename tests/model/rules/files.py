@@ -45,7 +45,7 @@ def upload_into_source(world, *, via, source, ranks):
         _upload(world, via, run, name, ranks)
 
 
-@rule("Metadata.freeze_versions", "Metadata.protect_versions", "md freeze", "md protect", enabled=FLAG)
+@rule("Metadata.freeze_versions", "md freeze", enabled=FLAG)
 def protect_versions(world, *, via, enabled):
     if via.startswith("md "):
         world.cli(via.removeprefix("md "), "on" if enabled else "off")

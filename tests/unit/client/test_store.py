@@ -613,14 +613,6 @@ async def test_a_client_of_a_leader_does_not_measure(cluster):
         assert store.port.attempts == ["replica-1"]
 
 
-async def test_a_program_may_still_suspend_its_store_for_a_fork(store):
-    await store.put("key", "before")
-    await store.suspend()
-    store.resume()
-    await store.put("key", "after")
-    assert (await store.get("key")).value == b"after"
-
-
 @pytest.mark.parametrize("limit", [0, 1, 2, 3, 5])
 @pytest.mark.parametrize("items_max", [1, 2])
 def test_pages_that_end_at_a_key_of_250_bytes_neither_skip_nor_repeat(limit, items_max):

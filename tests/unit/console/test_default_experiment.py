@@ -53,7 +53,7 @@ async def test_gc_spares_and_lists_what_an_earlier_release_took_with_default(con
         await md.delete(ids.default, cascade=True)
     for _ in range(2):
         assert "restore it" in (await md.gc(grace_s=0)).kept[ids.fold]
-    scratch, fold = await md.objects_at([ids.scratch, ids.fold], await md.revision())
+    scratch, fold = await md.backend.reader.objects_at([ids.scratch, ids.fold], await md.revision())
     assert (scratch, is_deleted(fold)) == (None, True)
     await api(console, "runs/delete", run_id=fold.mlflow_id)
     assert ids.fold in (await md.gc(grace_s=0)).deleted

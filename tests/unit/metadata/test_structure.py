@@ -118,7 +118,7 @@ def test_one_module_knows_chunks_and_one_appends_points():
     def modules_with(pattern):
         return {path.relative_to(PACKAGE.parent).as_posix() for path in SOURCES if re.search(pattern, path.read_text())}
 
-    assert modules_with(r"keys\.metric\(|keys\.summarised, b|WINDOW_STEPS|chunk_key") == {"metadata/metrics/chunks.py"}
+    assert modules_with(r"keys\.metric\(|WINDOW_STEPS") == {"metadata/legacy/chunks.py"}
     assert modules_with(r"RowWriter\(|chunks\.prepare\(|_distinct\.write_distinct") == {"metadata/metrics/appender.py"}
 
 

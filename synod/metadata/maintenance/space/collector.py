@@ -31,7 +31,7 @@ from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.file_access import StoreAccess, is_in_roots
 from synod.metadata.storage.file_paths import PARENTS, FilePath, parse_path
 from synod.metadata.storage.holds import ScopedLease
-from synod.metadata.storage.keys import LAYOUT_3, trailing_id
+from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.transaction import OPERATIONS_MAX
 
 if TYPE_CHECKING:
@@ -65,7 +65,6 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
 class Survey(msgspec.Struct, kw_only=True):
     """What a scan of all artifacts and of the roots adds to the records, by file group."""
 
-    layout: int
     references: dict[bytes, dict[int, str]] = {}
     """Includes the artifacts from before layout 3, which have no reference keys."""
     unregistered: dict[bytes, Garbage] = {}
@@ -118,8 +117,7 @@ class FileCollector:
     async def _read(self, ids: list[bytes]) -> list[tuple[FileGroup, KeyValue | None]]:
         """Read the newest records of groups, each with its condemnation."""
         db, keys = self._db, self._keys
-        (layout, *condemnations), self._revision = await db.snapshot([keys.layout, *map(keys.condemnation, ids)])
-        db.check_layout(layout)
+        condemnations, self._revision = await db.snapshot([*map(keys.condemnation, ids)])
         await self._registry.identity.read()
         pins, parents, *records = await db.fetch_prefixes(
             [keys.pins, keys.references_of(PARENTS), *(key for group in ids for key in keys.file_records_of(group))],
@@ -253,7 +251,6 @@ class FileCollector:
             return "foreign"
         recent = policy.before_ms is not None and entry.since_ms > policy.before_ms
         obstacles: dict[Reason, bool] = {
-            "layout": (self._db.layout if survey is None else survey.layout) < LAYOUT_3,
             "legacy": not (entry.store or empty or (policy.legacy and location.startswith(policy.roots))),
             "unregistered": entry.unregistered and not policy.unregistered,
             "deferred": survey is None and (empty or not entry.indexed),

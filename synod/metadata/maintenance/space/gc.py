@@ -251,11 +251,12 @@ class GarbageCollector:
     async def _survey(self, policy: Policy, report: Deletion, deleted: Iterable[Artifact]) -> tuple[Survey, set[bytes]]:
         """Return the groups that may hold garbage, after a survey of those and of the groups of deleted artifacts."""
         db, keys = self._db, self._keys
+        if not report.dry_run:  # under an old layout, a reference that is added after the survey would have no key
+            await db.migrate()
         # Listed first, so that the run of every upload in the list is known at the revision.
         uploads = await self._list_uploads(policy, report)
-        (layout,), revision = await db.snapshot([keys.layout])
-        db.check_layout(layout)
-        survey, needed, references = Survey(layout=db.layout), set(), []
+        revision = await db.revision()
+        survey, needed, references = Survey(), set(), []
         async for artifact in self._objects(lambda typedef: typedef.kind == "artifact", revision):
             if reference := reference_of(artifact):
                 references.append((artifact.id, *reference))

@@ -37,6 +37,7 @@ from synod.metadata.model.errors import MetadataError, WrongState, referenced
 from synod.metadata.model.homes import IMPLICIT_ROLE, choose_home, is_default, rank_homes
 from synod.metadata.objects.file_registry import lists_files, path_of
 from synod.metadata.objects.tags import decode_tag
+from synod.metadata.runs.attempts.records import read_attempts
 from synod.metadata.runs.lifecycle.belongings import Belonging, BelongingsReader, Operation, classify_output, takes
 from synod.metadata.runs.lifecycle.experiments import experiments_among
 from synod.metadata.runs.lifecycle.moves import read_following_children, read_intents
@@ -428,7 +429,12 @@ class Planner:
         """Note which runs were resumed after their deletion, and which are still alive."""
         db, keys, revision = self._backend.db, self._backend.keys, self._revision
         marked = [run for run in runs if self._scope.sweep and is_deleted(run)]
-        resumed = await asyncio.gather(*(is_resumed_since_deletion(self._backend, run, revision) for run in marked))
+
+        async def find_resume(run: Execution) -> bool:
+            attempts = await read_attempts(self._backend, run.id, revision)
+            return await is_resumed_since_deletion(self._backend.db, run, attempts, revision)
+
+        resumed = await asyncio.gather(*map(find_resume, marked))
         for run, is_resumed in zip(marked, resumed, strict=True):
             self._nodes[run.id].trained_since_deletion = is_resumed
         running = [self._nodes[run.id] for run in runs if run.state == RUNNING]

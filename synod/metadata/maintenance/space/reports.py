@@ -13,14 +13,11 @@ from synod.metadata.model import FILE_TYPE
 Progress: TypeAlias = Callable[[str, int, int], object]
 """Called with the current stage, its steps done, and its steps in all."""
 
-Reason: TypeAlias = Literal[
-    "grace", "pinned", "layout", "deferred", "unregistered", "legacy", "foreign", "unreachable", "recent"
-]
+Reason: TypeAlias = Literal["grace", "pinned", "deferred", "unregistered", "legacy", "foreign", "unreachable", "recent"]
 
 REASONS: Final[Mapping[Reason, str]] = {
     "grace": "within the grace period; synod md gc --grace 0 removes them now",
     "pinned": "a backup is running; run synod md gc after it",
-    "layout": "clients of an earlier release may still use them; run synod md upgrade, then synod md gc",
     "deferred": "synod md gc removes them",
     "unregistered": "never registered, so a spool may still hold their record; synod md gc --unregistered removes them",
     "legacy": "from an earlier release or an import, so stores may share them; synod md gc --legacy removes them",

@@ -112,8 +112,7 @@ class RunLogger:
                 batch.model_metrics.setdefault(metric.model_id, []).append(metric)
         await self._db.open_nearby()
         # Concurrent appends to one run would conflict on its cursor.
-        queued = points and self._appender.has_one_cursor
-        async with self._appending.setdefault(run_id, asyncio.Lock()) if queued else nullcontext():
+        async with self._appending.setdefault(run_id, asyncio.Lock()) if points else nullcontext():
             await (self._log_whole if batch.fits_transaction(self._appender) else self._log_in_parts)(run_id, batch)
 
     async def _log_whole(self, run_id: str, batch: _Batch) -> None:

@@ -61,7 +61,7 @@ class RunReader:
         raise missing_run(run_id)
 
     async def revision(self) -> int:
-        """Return the newest revision. A store of layout 1 is first upgraded, because it has no metric summaries."""
+        """Return the newest revision. A store of layout 1 is first migrated, because it has no metric summaries."""
         return await self._backend.summaries.with_summaries(await self._db.revision(), None)
 
     async def read(self, ids: Sequence[int], revision: int) -> dict[int, Run]:

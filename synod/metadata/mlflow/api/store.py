@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 from synod.metadata.index.engine import DerivedIndex
 from synod.metadata.mlflow.api.experiments import ExperimentStore
 from synod.metadata.mlflow.api.history import HistoryReader
@@ -35,10 +33,6 @@ class MlflowStore:
         self.index = backend.index or DerivedIndex()
         self.experiments = ExperimentStore(backend)
         self.runs = RunStore(backend, self.experiments)
-        appender = backend.appender
-        self.points = SimpleNamespace(
-            append=appender.append_distinct, write=appender.write_distinct, summary_keys=appender.cursor_keys
-        )
         self.reader = RunReader(backend, self.runs)
         self.history = HistoryReader(backend, self.runs)
         self.search = RunSearch(backend, self.experiments, self.reader, self.index)

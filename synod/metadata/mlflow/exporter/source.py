@@ -97,7 +97,7 @@ class SourceStore:
             self._backend = inner.backend
             root, self._options = await inner.backend.db.artifact_root.locate(artifacts, None)
             self._mlflow = MlflowStore(inner, root)
-            self.revision = await (inner.at(at) if at else self._mlflow.reader.revision())
+            self.revision = await (inner.backend.db.at(at) if at else self._mlflow.reader.revision())
             self._belongings, self._imports = (
                 BelongingsReader(inner.backend),
                 ImportReader(inner.backend, self.revision),

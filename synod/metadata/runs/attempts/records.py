@@ -71,6 +71,10 @@ class StoredAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         return CREATOR if self.fence == NO_FENCE else self.key
 
     @property
+    def is_creator(self) -> bool:
+        return self.id == CREATOR
+
+    @property
     def order(self) -> Stamp:
         return Stamp(self.time_ms, self.key)
 

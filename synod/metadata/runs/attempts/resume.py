@@ -35,7 +35,7 @@ from synod.metadata.runs.lifecycle.states import read_run, write_state
 from synod.metadata.runs.lifecycle.trash import revive
 from synod.metadata.storage import archive_keys
 from synod.metadata.storage.batching import map_concurrently
-from synod.metadata.storage.keys import LAYOUT_2, ArchiveSection
+from synod.metadata.storage.keys import ArchiveSection
 from synod.metadata.storage.transaction import TransactionBuilder
 
 GUEST_ADVICE: Final = "An evaluation can use synod.get_run({run}).log() and .log_artifact(), which take no run over"
@@ -70,8 +70,6 @@ async def resume_run(
     With ``lease`` 0 it has no heartbeat yet. ``extend`` adds to the transaction that fences the previous process.
     ``last_steps`` receives the end of each curve that reached `lowest_near_step`. Raises `WrongState`.
     """
-    if backend.db.layout < LAYOUT_2:
-        await backend.db.upgrade_layout()  # locks out earlier releases, which ignore the fence
     key, marker = backend.keys.fence(identity), backend.keys.archive(identity, ArchiveSection.MARKER)
     contexts: list[int] = []
     truncate_at, is_repeated = step, False

@@ -241,7 +241,7 @@ async def _read_later_changes(
         elif record.time_ms or not (
             current and await txn.peek(keys.edge_at(run, EdgeCode.OUTPUTS, int(current.value)))
         ):
-            time_ms, revision = await guess_alias_change(backend, txn, asset, alias)
+            time_ms, revision = await guess_alias_change(backend.db, backend.reader, txn, asset, alias)
             changes.append((alias, AliasChange(Stamp(time_ms), 0), revision))
     if item := await txn.get(keys.alias_stamp(latest)):
         changes.append((latest, decode_change(item), item.mod_revision))

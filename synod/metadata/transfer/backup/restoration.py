@@ -128,10 +128,7 @@ class SnapshotRestorer:
             if snapshot.views and not any(selection):
                 await restore_views(metadata.backend.db, snapshot.views, importer.planner.plan, report.imported)
             if snapshot.protects_versions is True and not await metadata.freeze_versions(None):
-                placement.conflicts.append(
-                    "versions are protected in the source, but not here; "
-                    "see `synod md freeze`, formerly `synod md protect on`"
-                )
+                placement.conflicts.append("versions are protected in the source, but not here; see `synod md freeze`")
             if snapshot.protected:
                 missing = set(snapshot.protected) - set((await metadata.protection()).rules)
                 placement.conflicts += [
@@ -182,7 +179,7 @@ class SnapshotRestorer:
             owners = (record for record in selected if record.id in self._catalog)
             for batch in batched(owners, BATCH_OBJECTS):
                 ids = [0 if reviver.needs_files(record.id) else plan.decisions[record.id].id for record in batch]
-                existing = await metadata.objects_at(filter(None, ids), await metadata.revision())
+                existing = await metadata.backend.reader.objects_at(filter(None, ids), await metadata.revision())
                 objects = {obj.id: obj for obj in existing if obj is not None}
                 await map_concurrently(place, list(zip(batch, map(objects.get, ids), strict=True)))
 

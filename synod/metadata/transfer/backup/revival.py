@@ -110,7 +110,7 @@ class Reviver:
     async def _read_causes(self, ids: list[int], revision: int) -> dict[int, bytes]:
         items = await self._backend.db.fetch_all([self._keys.tombstone(each) for each in ids], revision)
         unknown = {item.mod_revision for item in items if item and not item.value}
-        guesses = await guess_purge_causes(self._backend, unknown, revision) if unknown else {}
+        guesses = await guess_purge_causes(self._backend.db, self._backend.types, unknown, revision) if unknown else {}
         tombstones = zip(ids, items, strict=True)
         return {each: item.value or guesses.get(item.mod_revision, b"") for each, item in tombstones if item}
 

@@ -332,11 +332,11 @@ async def test_metrics_include_command_stages_and_resource_usage(cluster):
     for stage in STAGES:
         assert found[f"synod_stage_{stage}_seconds_count"] >= 1, stage
         assert found[f"synod_stage_{stage}_seconds_sum"] >= 0, stage
-    assert found["synod_cpu_seconds"] > 0
+    assert found["synod_processor_seconds_total"] > 0
     assert found["synod_resident_bytes"] > 1 << 20
-    assert found["synod_log_bytes_written"] > 0
-    assert found["synod_peer_bytes_sent"] > 0
-    assert found["synod_peer_bytes_received"] > 0
+    assert found["synod_log_written_bytes_total"] > 0
+    assert found["synod_peer_sent_bytes_total"] > 0
+    assert found["synod_peer_received_bytes_total"] > 0
 
 
 async def test_link_shaping_is_independent_of_faults_and_shows_in_round_trips(cluster):

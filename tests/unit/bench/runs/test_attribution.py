@@ -118,8 +118,10 @@ def test_a_replica_that_served_no_client_has_no_stages():
 
 
 def test_resource_usage_is_the_difference_between_readings():
-    before = Reading(replica=2, cpu_user_s=1.0, values={"synod_peer_bytes_sent": 100.0})
-    now = Reading(replica=2, role="leader", cpu_user_s=3.0, memory_bytes=7, values={"synod_peer_bytes_sent": 350.0})
+    before = Reading(replica=2, cpu_user_s=1.0, values={"synod_peer_sent_bytes_total": 100.0})
+    now = Reading(
+        replica=2, role="leader", cpu_user_s=3.0, memory_bytes=7, values={"synod_peer_sent_bytes_total": 350.0}
+    )
     result = resources_between(before, now)
     assert (result.name, result.role, result.cpu_user_s, result.memory_bytes) == ("replica 2", "leader", 2.0, 7)
     assert (result.network_sent_bytes, result.network_received_bytes) == (250, 0)

@@ -269,7 +269,7 @@ async def test_a_data_set_is_not_overwritten(site, tmp_path, monkeypatch):
 async def test_a_store_can_protect_its_versions(site, kind):
     run = await run_with_model(site, kind)
     version = await site.register(run, "model")
-    assert [await site.md.protect_versions(each) for each in (None, True, None)] == [False, True, True]
+    assert [await site.md.freeze_versions(each) for each in (None, True, None)] == [False, True, True]
     own, large = await site.download_uri(version), bytes(2 << 20)
     refused = [
         *itertools.product(
@@ -282,7 +282,7 @@ async def test_a_store_can_protect_its_versions(site, kind):
             await site.file(*request)
     await site.put(run, "model2/MLmodel", b"beside it")
     assert await site.version(version) == await site.tree(run, "model") == MODEL
-    await site.md.protect_versions(enabled=False)
+    await site.md.freeze_versions(enabled=False)
     await site.put(run, "model/MLmodel", b"patched")
     assert await site.version(version) == MODEL | {"MLmodel": b"patched"}
 

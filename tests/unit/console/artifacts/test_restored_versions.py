@@ -75,12 +75,12 @@ async def test_a_deleted_file_comes_back_to_its_run_and_not_to_a_version(site, t
 
 
 async def test_a_store_that_does_not_protect_versions_as_the_source_did_is_reported(site, tmp_path):
-    await site.md.protect_versions()
+    await site.md.freeze_versions()
     await backup(site.md, tmp_path / "backup")
     assert (await restore_into(site, tmp_path)).imported.conflicts == []
-    await site.md.protect_versions(False)
-    assert "synod md protect" in (await restore_into(site, tmp_path)).imported.conflicts[0]
-    assert not await site.md.protect_versions(None)
+    await site.md.freeze_versions(False)
+    assert "synod md freeze" in (await restore_into(site, tmp_path)).imported.conflicts[0]
+    assert not await site.md.freeze_versions(None)
 
 
 @pytest.mark.heavy

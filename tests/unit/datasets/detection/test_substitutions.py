@@ -1,7 +1,5 @@
 """Valid values that were recoded as other valid ones."""
 
-import pickle
-
 import numpy as np
 import pytest
 
@@ -68,16 +66,6 @@ def test_one_label_is_enough_if_another_column_separates_the_two_values():
     predictions = Predictions(table, np.zeros((2, table.rows)))
     Substitutions(table, Labels.of(table, corrections)).apply(predictions)
     assert np.flatnonzero(predictions.probabilities[0] > 0.5).tolist() == list(range(140, 200))
-
-
-def test_a_detector_has_the_state_that_a_pickle_of_0_4_restores():
-    detector = pickle.loads(pickle.dumps(Detector({"a": ["x", "y"] * 10})))
-    del detector._rules
-    assert set(vars(detector)) == {"_progress", "table", "_model", "_votes", "_missing"}
-    assert set(vars(detector._model)) == {"profile", "_settings", "_seed", "_precisions", "_background", "_mean"}
-    detector = pickle.loads(pickle.dumps(detector))
-    assert detector.detect({0: {"a": "y"}}).wrong[0, 0]
-    assert pickle.loads(pickle.dumps(detector)).detect({0: {"a": "y"}}).wrong[0, 0]
 
 
 def without_substitutions(detector, labels):

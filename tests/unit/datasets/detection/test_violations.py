@@ -61,13 +61,6 @@ def test_violating_rows_count_as_wrong_unless_one_is_labelled_right():
     assert not refuted.wrong[20::20].any(axis=1).all()
 
 
-def test_findings_that_0_4_pickled_have_no_violations():
-    found = detect({"a": ["x", "y"] * 10})
-    restored = object.__new__(type(found))
-    restored.__setstate__(found.__getstate__()[:6])
-    assert (restored.violations, restored.table) == ((), found.table)
-
-
 @pytest.mark.parametrize("placeholder", ["NA", "n/a", "-", " "])
 def test_a_placeholder_among_numbers_or_dates_has_no_order_and_joins_no_row(placeholder):
     rows = [
@@ -157,9 +150,3 @@ def test_the_declared_decimal_mark_decides_an_ambiguous_column(tmp_path):
     (tmp_path / "towns.csv").write_text("town;a\nAu;1.200\nEgg;950\n")
     table = read_table(tmp_path / "towns.csv", {"thousands": "."})
     assert [each.rows for each in detect(table, constraints=["t1&GT(t1.a,'1000')"]).violations] == [(0,)]
-
-
-def test_a_table_that_0_6_pickled_has_no_decimal_mark():
-    table, restored = Table.of({"a": ["x"]}), object.__new__(Table)
-    restored.__setstate__([table.columns, table.rows])
-    assert (restored.rows, restored.decimal) == (1, "")

@@ -1,15 +1,10 @@
 """Record blocks, and the alignment of activation rows with label rows."""
 
-import pickle
-import subprocess
-import sys
-
 import numpy as np
 import pytest
 
 from synod.datasets.inspection import Records, WrongShape, categorical, inspect, masks, numeric, words
 from synod.datasets.inspection.records import align_to_grid, rows_of
-from tests.support.releases import RELEASE_0_8, environment_of, released_sources
 
 
 def test_blocks_hold_every_record_once_in_an_order_that_the_seed_decides():
@@ -105,16 +100,3 @@ def test_labels_in_another_order_than_the_frame_give_a_warning(make):
         inspect(np.asarray, frame, make("y", labels[::-1]), measures=["correlation"])
     inspect(np.asarray, frame[::-1], make("y", labels[::-1]), measures=["correlation"])
     inspect(np.asarray, frame[5:], make("y", labels[5:].reset_index(drop=True)), measures=["correlation"])
-
-
-@pytest.mark.peers
-def test_the_pickles_of_0_8_are_inspected(tmp_path):
-    program = (
-        "import numpy, pickle, sys; from synod.datasets.inspection import Model, Records; "
-        "pickle.dump((Model('m', numpy.asarray), Records(numpy.arange(40.0)[:, None])), sys.stdout.buffer)"
-    )
-    sources = released_sources(tmp_path, RELEASE_0_8)
-    pickled = subprocess.check_output([sys.executable, "-c", program], cwd=sources, env=environment_of(sources))
-    model, records = pickle.loads(pickled)
-    inspect(model, records, {"y": np.arange(40) > 20}, measures=["correlation"])
-    assert (len(records), model.takes_frames) == (40, False)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import pickle
 import socket
 import sys
 import tomllib
@@ -12,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-import deploy.cluster
 from deploy import Cluster, ClusterError
 from deploy.configuration.layout import FILE_NAME, FORMAT
 from deploy.configuration.node_config import render
@@ -197,22 +195,3 @@ def test_a_topology_that_cannot_be_used_names_the_field(tmp_path: Path, text: st
     path.write_text(text)
     with pytest.raises(TopologyError, match=named):
         load_topology(str(path))
-
-
-@pytest.mark.parametrize(("module", "name"), [("described", "ClusterError"), ("running", "ReplicaStatus")])
-def test_names_in_pickles_of_earlier_releases_resolve(module: str, name: str) -> None:
-    assert pickle.loads(f"cdeploy.{module}\n{name}\n.".encode()) is getattr(deploy.cluster, name)
-
-
-@pytest.mark.parametrize(
-    ("module", "name"),
-    [
-        ("directory", "ClusterDirectory"),
-        ("supervisor", "Supervisor"),
-        ("network", "ClusterNetwork"),
-        ("reconfiguration", "Reconfigurer"),
-        ("etcd_reconfiguration", "EtcdReconfigurer"),
-    ],
-)
-def test_the_parts_in_an_old_pickle_of_a_cluster_resolve(module: str, name: str) -> None:
-    assert pickle.loads(f"cdeploy.{module}\n{name}\n.".encode()) is getattr(deploy.cluster, name)

@@ -109,12 +109,13 @@ def test_an_artifact_whose_files_have_not_arrived_keeps_its_address(md, root, tm
     assert (report.relocated, len(report.problems), md.get(model)) == (1, 1, model)
 
 
-def test_earlier_layouts_store_absolute_addresses_until_they_are_upgraded_and_relocated(md, root, monkeypatch):
+def test_the_absolute_addresses_of_an_earlier_layout_become_relative(md, root, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("synod.metadata.objects.writer.to_address", lambda uri, _roots: uri)
+        train(md, "a")
     md.store.put(f"{md._prefix}layout", b"2")
-    train(md, "a")
     model = md.resolve("net@1")
     assert model.uri.encode() in md.store.get(f"{md._prefix}o/{model.id:016x}").value
-    md.upgrade()
     assert [md.relocate(root, root).relocated for _ in range(2)] == [2, 0]
     move_root(root, monkeypatch)
     assert content_of(md.get(model)) == b"weights0"

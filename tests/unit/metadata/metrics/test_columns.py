@@ -14,7 +14,6 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, StorageFull
 from replica.kv.operations import Delete, DeleteRange
 from synod.console.plots.curves import CurveCache
@@ -26,10 +25,10 @@ from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.model.results import Curve
-from synod.metadata.storage.keys import Keys
+from synod.metadata.storage.keys import MLFLOW_WRITER, Keys
 from synod.metadata.tracking.upload.endings import EndWriter
 from tests.support.rounds import Meter
-from tests.unit.metadata.flaky import Flaky
+from tests.unit.metadata.legacy.old_layout import to_layout_2, write_chunks
 from tests.unit.metadata.metrics.columns_support import read, stored
 
 pytestmark = pytest.mark.heavy
@@ -79,24 +78,22 @@ async def test_a_run_that_never_ends_has_a_bounded_tail_and_small_points(md):
     assert 7 < await md.backend.point_space.size(run.id, await md.revision()) / (460 * 20) < 12
 
 
-@pytest.mark.parametrize("layout", [2])
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.usefixtures("small")
-async def test_points_in_any_order_read_the_same_through_upgrade_merges_and_truncation(md, seed):
+async def test_points_in_any_order_read_the_same_through_migration_merges_and_truncation(md, seed):
     rng, run, other = random.Random(seed), await md.put_execution("Train"), AsyncMetadata(md.store)
     name, logged = rng.choice(["loss", "long" * 30]), []
+    await to_layout_2(md.store, md.keys)
     for turn in range(45):
         batch = [Point(rng.randrange(-9, 9) * 1000, rng.random()) for _ in range(rng.randrange(1, 9))]
-        await md.log_metrics(run, {name: batch})
+        await (write_chunks(md, run.id, name, batch) if turn <= 10 else md.log_metrics(run, {name: batch}))
         logged = sorted(logged + batch, key=by_step)
         if turn == 10:
             assert not await stored(md, md.keys.rows) + await stored(md, md.keys.columns)
-            await other.raise_layout(3)
-        elif turn == 25:
-            await other.upgrade()
+        elif turn == 11:
             assert not await stored(md, md.keys.metrics)
-        elif turn in {5, 35, 20 * seed}:
-            await md.cut_points(run.id, 4000, 0)
+        elif turn in {15, 35, 20 + seed}:
+            await md.backend.truncator.truncate(run.id, 4000, 0)
             logged = [point for point in logged if point.step < 4000]
         first, last = sorted(rng.randrange(-9, 9) * 1000 for _ in range(2))
         assert await read(other, run, name) == logged
@@ -104,31 +101,6 @@ async def test_points_in_any_order_read_the_same_through_upgrade_merges_and_trun
         summary = (await other.summaries([run]))[run.id][name]
         assert (summary.last, summary.min) == (logged[-1].value, min(point.value for point in logged))
         assert (await CurveCache().draw(md, run.id, name, revision=await md.revision())).points == len(logged)
-
-
-@pytest.mark.parametrize("layout", [2])
-@pytest.mark.parametrize("metrics", [1, 100])
-async def test_chunks_are_stored_once_and_summarized_after_a_lost_response_and_a_resume(md, metrics):
-    run, names = await md.put_execution("Train", state="FAILED"), [f"m{number}" for number in range(metrics)]
-    store = Flaky(md.store, 0, before=False, once=True)
-    writer = AsyncMetadata(store)
-    for step in range(3):
-        await writer.log_metrics(run, {name: [(step, float(step))] for name in names})
-    await md.take_over(run.id, 0, 1)
-    execute = store.execute
-
-    async def lose_response(operation):
-        response = await execute(operation)
-        if response.succeeded and operation.then[0].key.startswith(md.keys.metrics):
-            raise MaybeCommitted("the response was lost")
-        return response
-
-    store.execute = lose_response
-    await writer.log_metrics(run, {name: [(1, -1.0)] for name in names})
-    assert await read(md, run, names[-1]) == [Point(0, 0.0), Point(1, -1.0)]
-    assert {(each.last, each.max) for each in (await md.summaries([run]))[run.id].values()} == {(-1.0, 0.0)}
-    assert len({item.create_revision for item in await stored(md, md.keys.metrics)}) == 2  # each batch is atomic
-    assert not await stored(md, md.keys.cursors)
 
 
 async def test_searches_see_unmerged_values_whatever_their_plan_and_after_compaction(md):
@@ -150,12 +122,14 @@ async def test_searches_see_unmerged_values_whatever_their_plan_and_after_compac
             await client.columns.wait_loaded()
 
 
-@pytest.mark.parametrize("layout", [2])
 async def test_mlflow_skips_a_repeated_point_wherever_it_is_stored(md):
-    mlflow, sent = MlflowStore(md, ""), []
+    mlflow = MlflowStore(md, "")
     run_id = (await mlflow.runs.create("0")).info.run_id
-    other = AsyncMetadata(md.store)
-    for change in (other.revision, lambda: other.raise_layout(3), other.backend.merger.merge_all, other.upgrade):
+    other, sent = AsyncMetadata(md.store), [Metric("loss", 0.0, 5, 1)]
+    await to_layout_2(md.store, md.keys)
+    await write_chunks(md, (await mlflow.runs.resolve(run_id)).id, "loss", [Point(1, 0.0, 5)], MLFLOW_WRITER)
+    await mlflow.logger.log_batch(run_id, sent)
+    for change in (other.revision, other.backend.merger.merge_all):
         sent.append(Metric("loss", -float(len(sent)), 5, 1))
         await mlflow.logger.log_batch(run_id, sent[-1:])
         await change()
@@ -294,7 +268,7 @@ async def test_summaries_of_more_live_runs_than_the_row_cache_holds_read_only_ne
         assert summaries == await AsyncMetadata(md.store).summaries(runs)
     assert cost.records == 3 * len(runs)  # each counter, oldest row and new row
     assert (await md.summaries(runs, at=revisions[1]))[runs[0]]["loss"].min == 2
-    await md.cut_points(runs[1], 2, 0)
+    await md.backend.truncator.truncate(runs[1], 2, 0)
     await md.log_metrics(runs[1], {"loss": [(2, 7.0)]})
     assert await md.summaries(runs) == await AsyncMetadata(md.store).summaries(runs)
 

@@ -7,14 +7,16 @@ from contextlib import suppress
 import pytest
 
 from replica.client import MaybeCommitted, SynodError, Unavailable
-from synod.metadata import AsyncMetadata, NotFound
+from synod.metadata import AsyncMetadata, NotFound, Point
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Metric
+from synod.metadata.runs.attempts.resume import resume_run
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.spooling.records import Points
 from synod.metadata.tracking.spooling.spool import LogWriter
 from synod.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
+from tests.unit.metadata.legacy.old_layout import to_layout_2, write_chunks
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("small")]
 
@@ -48,11 +50,15 @@ async def values(md, run, name):
 
 @pytest.mark.parametrize("layout", [2, 3])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 20))])
-async def test_every_point_is_stored_once(md, seed, tmp_path):
+async def test_every_point_is_stored_once(md, seed, tmp_path, layout):
     rng, clients = random.Random(seed), []
     run, doomed = [await md.put_execution("Train", state="FAILED") for _ in range(2)]
     shared_id = (await MlflowStore(md, "").runs.create("0")).info.run_id
     shared = await md.by_external_id(shared_id)
+    if layout == 2:  # all the writers below then race to migrate the store
+        await to_layout_2(md.store, md.keys)
+        for step in range(20):
+            await write_chunks(md, shared.id, "old", [Point(step, float(step))])
 
     async def restarting(work):
         while True:
@@ -75,7 +81,7 @@ async def test_every_point_is_stored_once(md, seed, tmp_path):
                 assert await values(md, run, rng.choice(NAMES)) == expected
             log.close()
             step = len(expected) // 2 - rng.randrange(4)
-            fence = (await restarting(lambda client, step=step: client.take_over(run.id, 0, step))).turn
+            fence = (await restarting(lambda client, step=step: resume_run(client.backend, run.id, 0, step))).turn
             del expected[2 * step :]
         return expected
 
@@ -91,23 +97,22 @@ async def test_every_point_is_stored_once(md, seed, tmp_path):
         with pytest.raises(NotFound):
             await md.log_metrics(doomed, {"a": [(0, 1.0)]})
 
-    async def upgrade():
+    async def log():
         for step in range(20):
             await md.log_metrics(shared, {"native": [(0, float(step))]})
-            if step == 12:
-                await restarting(lambda client: client.upgrade())
 
     async def merge():
         while not writers.done():
             await restarting(lambda client: client.backend.merger.merge_all())
 
-    writers = asyncio.gather(train(), serve("a"), serve("b"), delete(), upgrade())
+    writers = asyncio.gather(train(), serve("a"), serve("b"), delete(), log())
     (expected, *_), *_ = await asyncio.gather(writers, merge(), merge())
     for client in clients:
         await client.backend.merger.wait()
     await md.backend.merger.merge_all()
     assert [await values(md, run, name) for name in NAMES] == [expected] * 3
     assert [await values(md, shared, name) for name in ("a", "b", "both", "native")] == [list(range(20))] * 4
+    assert await values(md, shared, "old") == list(range(20 if layout == 2 else 0))
     assert await md.backend.point_space.size(doomed.id, await md.revision()) == 0
     assert not await md.store.range(md.keys.rows).all() + await md.store.range(md.keys.metrics).all()
 
@@ -148,9 +153,9 @@ async def test_a_resume_survives_the_loss_of_any_one_response(md):
         await md.log_metrics(run, {"a": [(5, 1.0)]})
         flaky = Flaky(md.store, stop, before=False, once=True)
         with suppress(Unavailable):  # of a read
-            resumed = await AsyncMetadata(flaky).take_over(run.id, 0, 5)
+            resumed = await resume_run(AsyncMetadata(flaky).backend, run.id, 0, 5)
             assert await values(md, run, "a") == []
-            await md.append_points(run.id, {"a": [(6, 1.0)]}, resumed.turn)
+            await md.backend.points.append_points(run.id, {"a": [(6, 1.0)]}, resumed.turn)
         if flaky.steps < stop:
             break
     assert 8 < stop < 98

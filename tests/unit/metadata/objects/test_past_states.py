@@ -7,6 +7,8 @@ import pytest
 
 from replica.client import connect
 from synod.metadata import Metadata, StaleRevision
+from synod.metadata.storage.keys import Keys
+from tests.unit.metadata.legacy.old_layout import to_layout_2
 
 
 @pytest.fixture
@@ -15,12 +17,14 @@ def store():
         yield connected
 
 
-def open_at_layout(store, layout):
-    store.put("md/layout", str(layout))
-    store.put("md/summarised", "")
+def open_store(store):
     md = Metadata(store)
     md.define_type("Data", properties={"rows": int})
     return md
+
+
+def downgrade(store):
+    store.call(lambda inner: to_layout_2(inner, Keys("md/")))
 
 
 def change_randomly(md, objects, seed):
@@ -46,11 +50,12 @@ def answers(md, objects, revisions):
 @pytest.mark.heavy
 @pytest.mark.parametrize("layout", [2, 3])
 def test_history_and_diff_answer_alike_before_and_after_compaction(store, layout):
-    md, objects = open_at_layout(store, layout), []
+    md, objects = open_store(store), []
     revisions = change_randomly(md, objects, seed=1)
+    if layout == 2:
+        downgrade(store)
     first_objects, first_revisions = objects[:], revisions[:]
     from_old_revisions = answers(md, objects, revisions)[1:]
-    md.upgrade()
     revisions += change_randomly(md, objects, seed=2)
     expected = answers(md, objects, revisions)
     assert sum(len(history.states) for history in expected[0]) == len(revisions)
@@ -61,12 +66,12 @@ def test_history_and_diff_answer_alike_before_and_after_compaction(store, layout
 
 
 def test_states_that_were_compacted_before_the_upgrade_are_reported_as_missing(store):
-    md = open_at_layout(store, 2)
+    md = open_store(store)
     first = md.put_artifact("Data", properties={"rows": 0})
     second = md.update(first, properties={"rows": 1})
     store.compact(second.revision)
     third = md.update(first, properties={"rows": 2})
-    assert not list(store.range("md/H/"))
+    downgrade(store)
     md.upgrade()
     store.compact(md.revision())
     assert (md.history(first).states, md.history(first).complete) == ((third, second), False)
@@ -75,14 +80,14 @@ def test_states_that_were_compacted_before_the_upgrade_are_reported_as_missing(s
 
 
 def test_deleting_an_object_deletes_its_history(store):
-    md = open_at_layout(store, 3)
+    md = open_store(store)
     kept, deleted = (md.update(md.put_artifact("Data"), properties={"rows": 1}) for _ in range(2))
     md.delete(deleted)
     assert [item.key[5:21] for item in store.range("md/H/")] == [b"%016x" % kept.id]
 
 
 def test_a_history_that_is_too_long_for_one_range_deletion_is_deleted(store, monkeypatch):
-    md = open_at_layout(store, 3)
+    md = open_store(store)
     artifact = md.put_artifact("Data")
     for rows in range(9):
         md.update(artifact, properties={"rows": rows})
@@ -93,9 +98,11 @@ def test_a_history_that_is_too_long_for_one_range_deletion_is_deleted(store, mon
 
 
 def test_a_client_that_was_opened_before_the_upgrade_reads_recorded_states(store):
-    md, other = open_at_layout(store, 2), Metadata(store)
+    md, other = open_store(store), Metadata(store)
     first = other.put_artifact("Data", properties={"rows": 0})
     second = md.update(first, properties={"rows": 1})
+    downgrade(store)
+    other.upgrade(dry_run=True)
     Metadata(store).upgrade()
     store.compact(md.revision())
     assert md.history(first, at=first.revision).states == (first,)

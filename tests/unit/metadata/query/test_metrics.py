@@ -237,7 +237,7 @@ def test_runs_of_every_earlier_layout_are_found_by_their_metrics(tmp_path, archi
         assert not report.count, report.faults
 
 
-def test_open_clients_keep_working_after_a_layout_upgrade(tmp_path):
+def test_open_clients_keep_working_after_a_migration(tmp_path):
     with tarfile.open(ARCHIVES[0]) as packed:
         packed.extractall(tmp_path, filter="data")
     with connect(f"file:{tmp_path / 'data'}") as store:

@@ -143,7 +143,7 @@ def test_a_worker_uploads_in_the_background():
             worker.flush()
             assert synod.download(run, "shard").read_text() == "first"
         finally:
-            worker._started.worker().release()
+            worker._started._role.worker().release()
             worker._metadata.store.close()
 
 

@@ -3,6 +3,7 @@
 import random
 import shutil
 
+import msgspec
 import pytest
 
 from replica.client import connect_async
@@ -14,10 +15,13 @@ from synod.metadata.maintenance.check import check
 from synod.metadata.maintenance.space import gc
 from synod.metadata.maintenance.space.reports import describe_deletion
 from synod.metadata.model import now_ms
+from synod.metadata.objects.file_registry import Registration
+from synod.metadata.storage.codec import encode
 from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
 from synod.metadata.storage.file_storage import StoredDirectory
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
 from tests.support.sweeps import sweep
+from tests.unit.metadata.legacy.old_layout import to_layout_2
 
 pytestmark = pytest.mark.heavy
 
@@ -157,14 +161,16 @@ async def test_an_unregistered_upload_needs_its_flag_and_a_run_that_is_not_live(
         await register(md, run.id, record)
 
 
-async def test_an_earlier_layout_deletes_objects_and_keeps_files_until_its_upgrade(md, root):
-    await md.store.put(md.keys.layout, "2")
+async def test_files_that_an_artifact_of_an_earlier_layout_needs_without_a_reference_are_kept(md, root):
     run = await train(md)
     await register(md, run.id, write_upload(root, "runs/" + "a" * 32))
-    version = await share(md, run.file)  # without a reference key, as an earlier release writes it
-    assert set(left(await md.delete(run.id))) == set(left(await md.gc(**EVERYTHING))) == {"layout"}
+    version = await share(md, run.file)
+    await to_layout_2(md.store, md.keys)
+    async for item in md.store.range(prefix=md.keys.registrations):
+        stored = msgspec.msgpack.decode(item.value, type=Registration)
+        await md.store.put(item.key, encode(msgspec.structs.replace(stored, indexed=False)))
+    assert not (await md.delete(run.id)).files.count
     assert len(contents(root)) == 3
-    await md.raise_layout(3)
     await md.purge(await md.archive(await share(md, run.file)))
     assert left(await md.gc(grace_s=0)) == {"legacy": 1}
     assert contents(root) == [b"late", b"plot"]

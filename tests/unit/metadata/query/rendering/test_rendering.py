@@ -62,15 +62,16 @@ def test_each_object_is_printed_on_one_line_with_its_brackets(url):
     assert "Zürich 🚀" in result.stdout
 
 
-def test_checker_faults_are_escaped(monkeypatch, capsys):
+def test_checker_faults_are_escaped(monkeypatch, url):
     async def found(*_, **__):
         report = check.Report(revision=1)
         report.add("Data:esc\x1b[2J is a draft of nothing")
         return report
 
     monkeypatch.setattr(check, "check", found)
-    assert check.main(["memory:"]) == 1
-    assert "Data:esc\\x1b[2J is a draft" in capsys.readouterr().out
+    result = CliRunner().invoke(main, ["md", "check", "--endpoints", url])
+    assert result.exit_code
+    assert "Data:esc\\x1b[2J is a draft" in result.output
 
 
 @pytest.mark.heavy

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from replica.client import MaybeCommitted, Unavailable, connect_async
-from synod.metadata import AlreadyExists, AsyncMetadata, Context, Run, RunLost, UnknownType
+from synod.metadata import AlreadyExists, AsyncMetadata, Context, RunLost, UnknownType
 from synod.metadata.maintenance.check import check
 from tests.unit.metadata.flaky import Flaky
 
@@ -204,23 +204,3 @@ async def test_an_interrupted_publish_commits_at_most_once(before, monkeypatch):
             if flaky.steps < step:
                 break
     assert step > 5
-
-
-async def test_a_run_is_constructed_and_ended_with_the_members_that_releases_exported():
-    async with connect_async("memory:") as store:
-        md = AsyncMetadata(store)
-        await md.define_type("Train", kind="execution")
-        await md.define_type("Model")
-        fields = {"name": "n", "contexts": iter(["sweep"]), "properties": None, "tags": {"a": "b"}, "params": {"p": 1}}
-        first = await Run(md, type="Train", ttl_s=60, **fields).begin()
-        await first.abort("FAILED", "preempted")
-        run = await Run(store=md.backend, type="", ttl_s=60, resumed=first.id, step=3).begin()
-        await run.verify("artifact", "Model", None)
-        output = run.output("Model")
-        assert (run.type, run.knows("artifact", "Model", None), run.worker()) == ("Train", True, None)
-        assert (await run.published(run.store_artifact(b"text", "note"))).name == "note"
-        assert (run.leave(None), run.record_end(None), run.pending_files()) == (False, "COMPLETE", None)
-        await run.upload_end()
-        assert (run.execution.name, run.execution.state, output.artifact.type) == ("n", "COMPLETE", "Model")
-        assert (await md.params(run.id), await md.tags(run.id)) == ({"p": 1}, {"a": "b"})
-        assert [each.name for each in await md.contexts_of(run.id)] == ["sweep"]

@@ -185,7 +185,7 @@ def test_default_steps_of_an_offline_attempt_follow_the_stored_ones(job):
 
 def test_a_worker_logs_media(job):
     with job.start() as run:
-        log_shade(pickle.loads(pickle.dumps(run)), 1, [4])._started.worker().release()
+        log_shade(pickle.loads(pickle.dumps(run)), 1, [4])._started._role.worker().release()
     assert shades(job.md, job.run) == [(4, 1)]
 
 

@@ -12,8 +12,8 @@ import pytest
 
 from replica.client import SynodError, connect_async
 from synod.metadata import AsyncMetadata
-from synod.metadata.legacy.chunks import pack_chunks
 from synod.metadata.maintenance.check import check
+from synod.metadata.metrics.rows import pack_rows
 from synod.metadata.runs.lifecycle.records import (
     FORMATS,
     MEDIA_FORMAT,
@@ -199,17 +199,15 @@ async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_
     segment = tmp_path / "cut/k" / log.path.name / "00000000.log"
     segment.write_bytes(segment.read_bytes()[: segment.stat().st_size // 3 * kept + 5])
 
-    def interrupted(*arguments):
-        yield next(pack_chunks(*arguments))
+    def interrupted(series, rows):
+        yield next(pack_rows(list(series)[:30], rows))
         raise OSError("interrupted")
 
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
-        await store.put(md.keys.layout, b"2")
         with monkeypatch.context() as patch:
-            patch.setattr("synod.metadata.metrics.appender.pack_chunks", interrupted)
+            patch.setattr("synod.metadata.metrics.appender.pack_rows", interrupted)
             await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
-        await md.upgrade()  # the rest of the batch becomes a row
         (cut,) = spooled_runs([tmp_path / "cut"])
         await upload_run(md.backend, cut)
         assert (cut.status, "incomplete" in cut.problems[0]) == ("failed", True)
