@@ -137,7 +137,7 @@ test-all: $(VENV)/.stamp-dev ## every test, the slow ones and those for Docker o
 lowest: ## the tests of node, client, RPC and storage with the lowest releases that pyproject.toml allows
 	"$(PYTHON)" -m venv .venv-lowest
 	"$(PYTHON)" scripts/lowest.py > .venv-lowest/constraints.txt
-	.venv-lowest/bin/pip install -q -c .venv-lowest/constraints.txt -e ".[test,certs,console,load,oidc]"
+	.venv-lowest/bin/pip install -q -c .venv-lowest/constraints.txt -e ".[test,console,load,oidc]"
 	.venv-lowest/bin/python -m pytest -n 2 -m "not slow and not emulator and not docker" \
 		tests/unit/node tests/unit/client tests/unit/rpc tests/unit/storage tests/integration/node/process/test_process.py \
 		tests/integration/node/telemetry/test_metrics.py $(PYTEST_ARGS)
@@ -262,7 +262,7 @@ $(VENV)/.stamp-%: pyproject.toml replica/__init__.py $(CONSTRAINTS)
 	@touch $@
 
 EXTRAS_demo := bench,console
-EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,mlflow,oidc,optuna,postgresql,tensorboard,traces,test,dev
+EXTRAS_dev := bench,console,dask,data,detection,etcd,examples,inspection,mlflow,oidc,optuna,postgresql,tensorboard,traces,test,dev
 EXTRAS_peers := $(EXTRAS_dev),peers
 EXTRAS_docs := $(EXTRAS_dev),docs
 EXTRAS_all := $(EXTRAS_dev),docs,peers

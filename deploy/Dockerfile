@@ -7,8 +7,8 @@
 # instead, in the versions that it holds, and no package index is used. BASE is any image with Python 3.11 or later and
 # pip. Dependencies have layers of their own, which a change to the source keeps.
 ARG BASE=python:3.14-slim-bookworm
-# With certs,etcd the image has only the store, etcd's API and TLS.
-ARG EXTRAS=certs,console,data,etcd,load,oidc,postgresql,s3,traces
+# With etcd the image has only the store, etcd's API and TLS.
+ARG EXTRAS=console,data,etcd,load,oidc,postgresql,s3,traces
 
 # Only the requirements of pyproject.toml, so that other edits to it do not install them again.
 FROM ${BASE} AS requirements

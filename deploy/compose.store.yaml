@@ -7,6 +7,6 @@
 services:
   replica-1:
     build:
-      args: {EXTRAS: "certs,etcd"}
+      args: {EXTRAS: "etcd"}
   console:
     profiles: ["console"] # it is not in this image

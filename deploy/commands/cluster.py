@@ -427,7 +427,7 @@ def _describe_shaping(found: Cluster) -> str:
     default=EXTRAS,
     metavar="NAME,...",
     show_default=True,
-    help="The extras to install; certs,etcd for only the store.",
+    help="The extras to install; etcd for only the store.",
 )
 @cli_errors()
 def image(tag: str, base: str, checkout: Path | None, wheels: Path | None, extras: str) -> None:

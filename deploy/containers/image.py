@@ -24,7 +24,7 @@ from deploy.drivers.base import DriverError
 from deploy.drivers.engine import docker
 from replica import extras
 
-EXTRAS: Final = "certs,console,data,etcd,load,oidc,postgresql,s3,traces"
+EXTRAS: Final = "console,data,etcd,load,oidc,postgresql,s3,traces"
 """The extras in the image: the default of the Dockerfile's argument of this name."""
 
 PACKAGES: Final = ("synod", "replica", "bench", "deploy")

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from replica.extras import install_command
 from replica.files.atomic_files import flush_directory, write_atomically
 from replica.transport.security import replica_name
 
@@ -62,13 +61,7 @@ class CertificateAuthority:
     """The CA in a directory, created on first use."""
 
     def __init__(self, directory: Path, *, days: float = DAYS) -> None:
-        """Raises `CertificateError` if ``cryptography`` is not installed or the directory is unusable."""
-        try:
-            import cryptography  # noqa: F401
-        except ImportError:
-            raise CertificateError(
-                f"making certificates needs the package cryptography: {install_command('certs')}"
-            ) from None
+        """Raises `CertificateError` if the directory is unusable."""
         self.directory = directory
         self._days = days
         try:

@@ -14,7 +14,7 @@ from synod.filestore.console_driver import ConsoleDriver
 from synod.filestore.digests import ProgressMeter, for_each, matches
 from synod.filestore.errors import Changed, ContentError, NoData, Unavailable
 from synod.filestore.files import File
-from synod.filestore.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS
+from synod.filestore.http_connections import ANSWER_TIMEOUT_S, RequestFailed
 from synod.filestore.sources import STREAM_BYTES, Source
 
 PART_BYTES: Final = 16 << 20
@@ -88,9 +88,7 @@ class ConsoleUpload:
                 break
             try:
                 reply = self._files.connections.request("PUT", url, headers, self._read(start, end))
-            except ContentError:
-                raise
-            except NETWORK_ERRORS:
+            except RequestFailed:
                 continue
             if reply.status == HTTPStatus.OK:
                 return reply.headers.get("etag", "")

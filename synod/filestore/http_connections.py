@@ -1,20 +1,22 @@
-"""Blocking HTTP requests over reused connections, with the standard library. No redirect is ever followed."""
+"""Blocking HTTP requests over reused connections.
+
+They use httpx's transport and not its client, which would log each URL with its signature, and keep cookies. A
+transport also follows no redirect and decodes no content.
+"""
 
 from __future__ import annotations
 
-import http.client
 import os
 import ssl
-import threading
-import time
 import weakref
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
-from urllib.parse import urlsplit
+from contextlib import closing
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from synod.filestore.errors import ContentError
-from synod.filestore.http_proxy import Proxy, proxy_for
+from synod.filestore.http_proxy import proxy_for
+
+if TYPE_CHECKING:
+    import httpx
 
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0
@@ -22,17 +24,23 @@ ANSWER_TIMEOUT_S: Final = 60.0
 IDLE_S: Final = 2.0
 """An older connection is not reused, because its server may be about to close it."""
 
-NETWORK_ERRORS: Final = (OSError, http.client.HTTPException)
-
-_Idle: TypeAlias = dict[str, list[tuple[float, http.client.HTTPConnection]]]
+_Transports: TypeAlias = "dict[tuple[int, str], httpx.HTTPTransport]"
+"""By process id and proxy. A forked child must not use its parent's sockets, or wait for its locks."""
 
 
 class Reply(NamedTuple):
     """A complete response."""
 
     status: int
-    headers: http.client.HTTPMessage
+    headers: Mapping[str, str]
     body: bytes
+
+
+class RequestFailed(ConnectionError):
+    """A request has got no complete response."""
+
+    is_transient = True
+    """False if the server's certificate is not trusted."""
 
 
 class HttpConnections:
@@ -44,10 +52,8 @@ class HttpConnections:
 
     def __init__(self, authority: str = "") -> None:
         self._authority = authority
-        self._context: ssl.SSLContext | None = None
-        self._idle: _Idle = {}
-        self._pid, self._lock = os.getpid(), threading.Lock()
-        weakref.finalize(self, _close_all, self._idle)
+        self._transports: _Transports = {}
+        weakref.finalize(self, _close_own, self._transports)
 
     def request(
         self,
@@ -57,70 +63,45 @@ class HttpConnections:
         body: bytes | Iterable[bytes] | None = None,
         timeout_s: float = ANSWER_TIMEOUT_S,
     ) -> Reply:
-        """Send a request, and read its response. Raises `NETWORK_ERRORS`, and the `ContentError` of a body."""
-        parts = urlsplit(url)
-        origin = f"{parts.scheme}://{parts.netloc}"
-        proxy, target = proxy_for(url), parts.path + (parts.query and f"?{parts.query}")
-        is_forwarded = False
-        if proxy is not None and parts.scheme != "https":
-            is_forwarded, target, headers = True, origin + target, {**headers, **proxy.headers}
-        connection = self._reuse(origin) or self._create(parts.scheme, parts.netloc, proxy)
+        """Send a request, and read its response. Raises `RequestFailed`, and the errors of a body."""
+        import httpx
+
+        proxy = proxy_for(url)
+        if proxy and not url.startswith("https:"):  # some proxies close the connection anyway, without saying so
+            headers = {**headers, "Connection": "close"}
+        timeouts = httpx.Timeout(timeout_s, connect=CONNECT_TIMEOUT_S).as_dict()
         try:
-            if connection.sock is None:
-                connection.connect()
-            connection.sock.settimeout(timeout_s)
+            request = httpx.Request(method, url, headers=headers, content=body, extensions={"timeout": timeouts})
+            with closing(self._transport(proxy).handle_request(request)) as response:
+                return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
+        except (httpx.TransportError, httpx.InvalidURL) as error:
+            failure = RequestFailed(str(error) or type(error).__name__)
+            failure.is_transient = "CERTIFICATE_VERIFY_FAILED" not in str(error)
+            raise failure from error
+
+    def _transport(self, proxy: str) -> httpx.HTTPTransport:
+        import httpx
+
+        key = os.getpid(), proxy
+        if key not in self._transports:
+            limits = httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=IDLE_S)
+            transport = httpx.HTTPTransport(verify=self._tls_context(), limits=limits, proxy=proxy or None)
+            self._transports.setdefault(key, transport)  # of two threads, the first wins
+        return self._transports[key]
+
+    def _tls_context(self) -> ssl.SSLContext:
+        context = ssl.create_default_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as lenient with a private CA as towards the replicas
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
+        if self._authority:
             try:
-                connection.request(method, target, body, dict(headers))
-            except ConnectionError as error:  # the server may have refused the request before reading its body
-                if isinstance(error, ContentError):
-                    raise
-            with connection.getresponse() as response:
-                reply = Reply(response.status, response.headers, response.read())
-        except BaseException:
-            connection.close()
-            raise
-        if is_forwarded:  # some proxies close the connection after each response, without saying so
-            connection.close()
-            return reply
-        if reply.status >= http.HTTPStatus.MULTIPLE_CHOICES and body is not None:
-            connection.close()
-        with self._lock:
-            self._idle.setdefault(origin, []).append((time.monotonic(), connection))
-        return reply
-
-    def _reuse(self, origin: str) -> http.client.HTTPConnection | None:
-        if self._pid != os.getpid():
-            self._pid, self._lock = os.getpid(), threading.Lock()
-            _close_all(self._idle)  # closes only this process's descriptors
-        with self._lock:
-            idle = self._idle.get(origin, [])
-            while idle:
-                since, connection = idle.pop()
-                if time.monotonic() - since < IDLE_S:
-                    return connection
-                connection.close()
-        return None
-
-    def _create(self, scheme: str, address: str, proxy: Proxy | None) -> http.client.HTTPConnection:
-        host, port = (address, None) if proxy is None else (proxy.host, proxy.port)
-        if scheme != "https":
-            return http.client.HTTPConnection(host, port, timeout=CONNECT_TIMEOUT_S)
-        if self._context is None:
-            context = ssl.create_default_context()
-            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as lenient with a private CA as towards the replicas
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
-            if self._authority:
                 context.load_verify_locations(self._authority)
-            self._context = context
-        connection = http.client.HTTPSConnection(host, port, timeout=CONNECT_TIMEOUT_S, context=self._context)
-        if proxy is not None:
-            connection.set_tunnel(address, headers=proxy.headers)
-        return connection
+            except OSError as error:
+                raise RequestFailed(f"the CA file {self._authority} cannot be read: {error}") from error
+        return context
 
 
-def _close_all(idle: _Idle) -> None:
-    for connections in idle.values():
-        for _, connection in connections:
-            with suppress(OSError):
-                connection.close()
-    idle.clear()
+def _close_own(transports: _Transports) -> None:
+    for (pid, _), transport in transports.items():
+        if pid == os.getpid():
+            transport.close()

@@ -5,12 +5,11 @@ It is opt-in, because many machines name a proxy that does not reach their own n
 
 from __future__ import annotations
 
-import base64
 import os
 import urllib.request
 from contextlib import suppress
-from typing import Final, NamedTuple
-from urllib.parse import unquote, urlsplit
+from typing import Final
+from urllib.parse import urlsplit
 
 from replica.client.transport.tls import is_loopback
 from synod.filestore.errors import ContentError
@@ -18,26 +17,15 @@ from synod.filestore.errors import ContentError
 PROXY_VARIABLE: Final = "SYNOD_USE_PROXY"
 
 
-class Proxy(NamedTuple):
-    """A forward proxy, and the headers that only it receives."""
-
-    host: str
-    port: int
-    headers: dict[str, str]
-
-
-def proxy_for(url: str) -> Proxy | None:
-    """Return the proxy for a request, if there is one and it is enabled. Raises `ContentError`."""
+def proxy_for(url: str) -> str:
+    """Return the URL of the proxy for a request, if there is one and it is enabled. Raises `ContentError`."""
     setting = _configured_proxy(url) if _is_enabled() else ""
     if not setting:
-        return None
+        return ""
+    proxy = setting if "://" in setting else f"http://{setting}"
     with suppress(ValueError):
-        parts, headers = urlsplit(setting if "://" in setting else f"http://{setting}"), {}
-        if parts.username is not None:
-            credential = f"{unquote(parts.username)}:{unquote(parts.password or '')}".encode()
-            headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credential).decode()}"
-        if parts.scheme == "http" and parts.hostname:
-            return Proxy(parts.hostname, parts.port or 80, headers)
+        if (parts := urlsplit(proxy)).scheme == "http" and parts.hostname and parts.port != 0:
+            return proxy
     variable = f"{urlsplit(url).scheme.upper()}_PROXY"  # its value may hold a password
     raise ContentError(f"nothing was sent: with {PROXY_VARIABLE}, {variable} must be http://[USER:PASSWORD@]HOST:PORT")
 
@@ -45,7 +33,7 @@ def proxy_for(url: str) -> Proxy | None:
 def proxy_hint(url: str) -> str:
     """Return what to append to the reason of a failed connection."""
     if proxy := proxy_for(url):
-        return f", through the proxy {proxy.host}:{proxy.port}"
+        return f", through the proxy {urlsplit(proxy).netloc.rpartition('@')[2]}"
     return f"; to use this machine's HTTP proxy, set {PROXY_VARIABLE}=1" if _configured_proxy(url) else ""
 
 

@@ -7,13 +7,12 @@ Transient failures are retried with exponential backoff. Local files need no lib
 from __future__ import annotations
 
 import os
-import random
 import re
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from replica.extras import install_command
@@ -22,6 +21,8 @@ from synod.filestore.drivers import resolve
 from synod.filestore.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 
 if TYPE_CHECKING:
+    from tenacity import RetryCallState
+
     from synod.filestore.console_driver import ConsoleDriver
 
 T = TypeVar("T")
@@ -52,6 +53,10 @@ _URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
 
 class RangesUnsupported(Exception):
     """The server ignores range requests and returns the whole file."""
+
+
+class _TransientFailure(Unavailable):
+    """A failure that is retried, so a caller sees only that of the last attempt."""
 
 
 class Source:
@@ -125,16 +130,30 @@ class Source:
 
     def retry(self, function: Callable[[], T]) -> T:
         """Call ``function``, retrying transient failures. Raises `NoData`, `AccessDenied` and `Unavailable`."""
-        attempt = 1
-        while True:
-            try:
-                return function()
-            except Exception as error:  # noqa: BLE001 - each file system has its own errors for a broken connection
-                self._back_off(error, attempt)
-            attempt += 1
+        for attempt in self._attempts():
+            with attempt:
+                try:
+                    return function()
+                except Exception as error:  # noqa: BLE001 - each file system has its own errors for a broken connection
+                    self._raise_translated(error)
+        raise AssertionError("the last attempt raises")
 
-    def _back_off(self, error: BaseException, attempt: int) -> None:
-        """Sleep before the next attempt, or raise the error that the caller should see."""
+    def _attempts(self) -> Iterable[AbstractContextManager[object]]:
+        """Return a context for each attempt. All but the last swallow a transient failure, and a pause follows."""
+        if self.path is not None:
+            return (nullcontext(),)
+        from tenacity import Retrying, retry_if_exception_type, stop_after_attempt, wait_exponential, wait_random
+
+        backoff = wait_exponential(BACKOFF_INITIAL_S) + wait_random(0, BACKOFF_INITIAL_S)
+        return Retrying(
+            retry=retry_if_exception_type(_TransientFailure),
+            stop=stop_after_attempt(ATTEMPTS),
+            wait=lambda state: max(backoff(state), _retry_after_s(state)),
+            reraise=True,
+        )
+
+    def _raise_translated(self, error: BaseException) -> NoReturn:
+        """Raise the error that the caller should see, or `_TransientFailure`."""
         if isinstance(error, ContentError):
             raise error
         if self._web and isinstance(error, FileNotFoundError) and error.__cause__ is not None:
@@ -158,11 +177,8 @@ class Source:
             raise error
         if library in _RETRYING_LIBRARIES and status != 429:
             raise Unavailable(f"{self.uri} is unavailable ({reason}): try later") from error
-        if attempt >= ATTEMPTS:
-            raise Unavailable(f"{self.uri} is unavailable ({reason}) after {attempt} attempts: try later") from error
-        retry_after = str((getattr(error, "headers", None) or {}).get("Retry-After", ""))
-        pause_s = BACKOFF_INITIAL_S * 2 ** (attempt - 1) * random.uniform(1, 1.25)
-        time.sleep(max(pause_s, min(int(retry_after), RETRY_AFTER_MAX_S) if retry_after.isdecimal() else 0))
+        message = f"{self.uri} is unavailable ({reason}) after {ATTEMPTS} attempts: try later"
+        raise _TransientFailure(message) from error
 
     def read(self, start: int, end: int, size: int) -> bytes:
         """Read a range of a file of ``size`` bytes. Raises `RangesUnsupported` and the errors of `retry`."""
@@ -192,21 +208,23 @@ class Source:
         """Yield the whole file in chunks. A broken transfer restarts and skips what was delivered. Raises as
         `retry`.
         """
-        delivered, attempt = 0, 1
-        while True:
-            try:
-                with self._open_stream() as file:
-                    position = 0
-                    while chunk := file.read(STREAM_BYTES):
-                        position += len(chunk)
-                        if position > delivered:
-                            fresh, delivered = chunk[delivered - position :], position
-                            yield fresh
-            except Exception as error:  # noqa: BLE001 - as in `retry`
-                self._back_off(error, attempt)
-                attempt += 1
-            else:
-                return
+        delivered = 0
+        for attempt in self._attempts():
+            with attempt:
+                try:
+                    for chunk in self._stream_from(delivered):
+                        delivered += len(chunk)
+                        yield chunk
+                except Exception as error:  # noqa: BLE001 - as in `retry`
+                    self._raise_translated(error)
+
+    def _stream_from(self, start: int) -> Iterator[bytes]:
+        with self._open_stream() as file:
+            position = 0
+            while chunk := file.read(STREAM_BYTES):
+                position += len(chunk)
+                if position > start:
+                    yield chunk[max(0, len(chunk) - (position - start)) :]
 
     def _open_stream(self) -> Any:
         if self.path is not None:
@@ -214,6 +232,14 @@ class Source:
         system, path = self.filesystem()
         # A block size of 0 asks fsspec for a plain stream from a web server.
         return system.open(path, "rb", block_size=0 if self._web else REQUEST_BYTES)
+
+
+def _retry_after_s(state: RetryCallState) -> int:
+    """Return the pause that the server has asked for."""
+    failure = state.outcome.exception() if state.outcome else None
+    headers = getattr(failure and failure.__cause__, "headers", None) or {}
+    seconds = str(headers.get("Retry-After", ""))
+    return min(int(seconds), RETRY_AFTER_MAX_S) if seconds.isdecimal() else 0
 
 
 def _http_status(error: BaseException, library: str) -> int | None:

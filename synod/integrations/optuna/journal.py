@@ -30,6 +30,7 @@ import msgspec
 from optuna.storages import JournalStorage
 from optuna.storages.journal import BaseJournalBackend
 from optuna.storages.journal._base import BaseJournalSnapshot  # it is exported nowhere else
+from tenacity import Retrying, retry_if_exception_type, wait_fixed
 
 from replica.client import Compare, Delete, Get, Put, Store
 from replica.client.errors import Indefinite, Overloaded, TooLarge, Unavailable
@@ -148,17 +149,7 @@ class SynodBackend(BaseJournalBackend, BaseJournalSnapshot):
             (*puts, Put(counter, b"%d" % last)),
             (Get(counter), Get(puts[-1].key)),
         )
-        lost: Indefinite | None = None
-        response: Any = None
-        while response is None:
-            try:
-                response = self._store.execute(operation)
-            except (Indefinite, Unavailable, Overloaded) as error:
-                lost = error if isinstance(error, Indefinite) else lost
-                if time.monotonic() >= deadline:
-                    # An earlier attempt may have taken effect, even if this one has not.
-                    raise lost or error from None
-                time.sleep(PAUSE_S)
+        response = self._with_retries(lambda: self._store.execute(operation), deadline)
         assert isinstance(response, Transacted)
         if response.succeeded:
             self._known = (response.revision, last)
@@ -239,16 +230,30 @@ class SynodBackend(BaseJournalBackend, BaseJournalSnapshot):
         generation, count = manifest.split(b" ")
         return [self._part(generation, number) for number in range(int(count))]
 
-    def _with_retries(self, action: Callable[[], R]) -> R:
-        """Retry an idempotent action until it succeeds or the timeout passes."""
-        deadline = time.monotonic() + self._retry_timeout_s
-        while True:
+    def _with_retries(self, action: Callable[[], R], deadline: float | None = None) -> R:
+        """Retry an idempotent action until it succeeds, or the deadline or else the timeout passes."""
+        until = time.monotonic() + self._retry_timeout_s if deadline is None else deadline
+        lost: list[Indefinite] = []
+
+        def attempt() -> R:
             try:
                 return action()
-            except (Indefinite, Unavailable, Overloaded):
-                if time.monotonic() >= deadline:
-                    raise
-                time.sleep(PAUSE_S)
+            except Indefinite as error:
+                lost[:] = [error]
+                raise
+
+        retrying = Retrying(
+            retry=retry_if_exception_type((Indefinite, Unavailable, Overloaded)),
+            stop=lambda _: time.monotonic() >= until,
+            wait=wait_fixed(PAUSE_S),
+            reraise=True,
+        )
+        try:
+            return retrying(attempt)
+        except (Unavailable, Overloaded):
+            if lost:  # an earlier attempt may have taken effect, even if the last one has not
+                raise lost[0] from None
+            raise
 
 
 def storage(url: str | None = None, *, name: str = "optuna", patience_s: float = RETRY_TIMEOUT_S) -> JournalStorage:

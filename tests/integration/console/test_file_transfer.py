@@ -30,7 +30,7 @@ from synod.datasets.content import Unavailable
 from synod.datasets.content.storage import console_client
 from synod.filestore import console_upload
 from synod.filestore.errors import AccessDenied
-from synod.filestore.http_connections import HttpConnections
+from synod.filestore.http_connections import HttpConnections, RequestFailed
 from synod.metadata import NotFound
 from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage import artifact_root
@@ -478,7 +478,7 @@ def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypa
     def interrupted(self, method, url, headers, body=None, *more):
         if method == "PUT" and url.startswith(first):
             next(body), next(body), next(body)
-            raise ConnectionResetError
+            raise RequestFailed
         return request(self, method, url, headers, body, *more)
 
     monkeypatch.setattr(HttpConnections, "request", interrupted)
@@ -530,7 +530,7 @@ def test_a_bucket_is_reached_presigned_or_else_through_the_console(site, monkeyp
 
         def private(self, method, url, *more):
             if url.startswith(bucket):
-                raise ConnectionRefusedError
+                raise RequestFailed
             return request(self, method, url, *more)
 
         request = HttpConnections.request

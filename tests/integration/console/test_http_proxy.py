@@ -12,7 +12,7 @@ import synod
 from synod.cli import main
 from synod.datasets.content import ContentError
 from synod.filestore import http_proxy
-from synod.filestore.http_proxy import Proxy, proxy_for, proxy_hint
+from synod.filestore.http_proxy import proxy_for, proxy_hint
 from synod.metadata.storage import artifact_root
 from synod.metadata.tracking.connections import CONNECTIONS
 from tests.support.mlflow import console_process
@@ -34,11 +34,11 @@ def test_a_proxy_is_chosen_only_on_request_and_never_sees_a_token_in_plain_text(
         "NO": ".own.invalid",
     }.items():
         monkeypatch.setenv(f"{name}_PROXY", value)
-    assert proxy_for("https://console.invalid") is None
+    assert not proxy_for("https://console.invalid")
     assert "SYNOD_USE_PROXY=1" in proxy_hint("https://console.invalid")
     monkeypatch.setenv("SYNOD_USE_PROXY", "1")
-    assert proxy_for("https://console.invalid") == Proxy("proxy.invalid", 3128, {})
-    assert proxy_for("https://console.own.invalid:8400") is proxy_for("http://127.0.0.1:8400") is None
+    assert proxy_for("https://console.invalid") == "http://proxy.invalid:3128"
+    assert proxy_for("https://console.own.invalid:8400") == proxy_for("http://127.0.0.1:8400") == ""
     with pytest.raises(ContentError, match="HTTP_PROXY must be") as raised:
         proxy_for("http://console.invalid")
     assert "secret" not in str(raised.value)

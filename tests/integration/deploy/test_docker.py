@@ -73,8 +73,8 @@ def store_image(tmp_path_factory):
         pytest.skip("etcdctl is not installed")
     if given := os.environ.get("SYNOD_TEST_STORE_IMAGE"):
         return given
-    checkout = copy_checkout(tmp_path_factory.mktemp("checkout"), "certs,etcd")
-    list(build_image("synod:test-store", BASE, checkout, extra_names="certs,etcd"))
+    checkout = copy_checkout(tmp_path_factory.mktemp("checkout"), "etcd")
+    list(build_image("synod:test-store", BASE, checkout, extra_names="etcd"))
     return "synod:test-store"
 
 

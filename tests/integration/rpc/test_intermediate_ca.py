@@ -2,8 +2,7 @@
 
 import asyncio
 import datetime as dt
-import ssl
-from contextlib import closing, nullcontext
+from contextlib import nullcontext
 
 import grpc
 import pytest
@@ -16,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.rpc.tls import HTTP1, Contexts
 from replica.system.https import trust_intermediates
-from synod.filestore.http_connections import HttpConnections
+from synod.filestore.http_connections import HttpConnections, RequestFailed
 
 from .tls_support import serving
 
@@ -85,11 +84,9 @@ async def test_https_to_an_identity_provider_and_to_a_console(files, issuer):
         with trust_intermediates(requests.Session()) as session, refusing_sibling(issuer, requests.exceptions.SSLError):
             session.trust_env = False
             assert session.get(f"https://{address}", verify=ca_file).status_code == 204
-        connection = HttpConnections(ca_file)._create("https", address, None)
-        with closing(connection), refusing_sibling(issuer, ssl.SSLCertVerificationError):
-            connection.request("GET", "/")
-            with connection.getresponse() as response:
-                assert response.status == 204
+        with refusing_sibling(issuer, RequestFailed) as raised:
+            assert HttpConnections(ca_file).request("GET", f"https://{address}", {}).status == 204
+        assert not (raised and raised.value.is_transient)
 
     context = Contexts(one_way(files[issuer]), server=True, protocols=[HTTP1]).current()
     async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:

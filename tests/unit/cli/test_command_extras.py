@@ -20,7 +20,6 @@ ROOT = Path(__file__).resolve().parents[3]
 COMMANDS = {
     "synod advise": ("bench", "benchmarks"),
     "synod bench": ("bench", "benchmarks"),
-    "synod certs": ("certs", "security"),
     "synod console": ("console", "console"),
     "synod data check": ("detection", "error-detection"),
     "synod data diff": ("data", "explore-data"),
@@ -35,7 +34,6 @@ COMMANDS = {
 """The extra of a command or group, and the page that names it. All other commands need none."""
 
 FEATURES = {
-    "deploy.security.certificates:CertificateAuthority": ("certs", "security"),
     "synod.console.artifacts.s3:": ("data", "datasets"),
     "synod.console.pages.data:_read_data": ("data", "explore-data"),
     "synod.console.auth.identity_provider:": ("oidc", "single-sign-on"),

@@ -15,7 +15,7 @@ from replica import extras
 from tests.support.containers import PROJECT
 from tests.support.docs import DOCS, shell_blocks
 
-CERTS = "cryptography>=42"
+OPTUNA = "optuna>=4.0"
 
 
 @pytest.fixture
@@ -36,28 +36,28 @@ def test_a_checkout_is_named_by_its_path():
 
 
 def test_an_installed_wheel_gets_the_requirements_themselves(prefix, monkeypatch):
-    assert command("certs") == ["pip", "--python", sys.executable, "install", CERTS]
+    assert command("optuna") == ["pip", "--python", sys.executable, "install", OPTUNA]
     monkeypatch.setattr(extras, "find_spec", lambda name: name == "pip")
-    assert command("certs") == [sys.executable, "-m", "pip", "install", CERTS]
+    assert command("optuna") == [sys.executable, "-m", "pip", "install", OPTUNA]
     assert command("load", "inspection").count("numpy>=1.26") == 1
 
 
 def test_pipx_injects(prefix):
     (prefix / "pipx_metadata.json").touch()
-    assert command("certs") == ["pipx", "inject", prefix.name, CERTS]
+    assert command("optuna") == ["pipx", "inject", prefix.name, OPTUNA]
 
 
 def test_uv_installs_into_this_environment(prefix):
     (prefix / "pyvenv.cfg").write_text("home = /usr/bin\nuv = 0.9.0\n")
-    assert command("certs") == ["uv", "pip", "install", "--python", sys.executable, CERTS]
+    assert command("optuna") == ["uv", "pip", "install", "--python", sys.executable, OPTUNA]
 
 
 def test_several_missing_extras_are_one_command(monkeypatch):
-    for module in ("cryptography", "hdrh"):
+    for module in ("optuna", "hdrh"):
         monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(extras.MissingExtra) as raised:
-        extras.require("certs", "etcd", "load")
-    assert str(raised.value).endswith(f"the extras 'certs' and 'load': {extras.install_command('certs', 'load')}")
+        extras.require("optuna", "etcd", "load")
+    assert str(raised.value).endswith(f"the extras 'optuna' and 'load': {extras.install_command('optuna', 'load')}")
 
 
 @pytest.mark.heavy
@@ -69,7 +69,6 @@ def test_several_missing_extras_are_one_command(monkeypatch):
         ("bench study", "matplotlib", "bench"),
         ("demo metadata --once", "uvicorn", "console"),
         ("console", "plotly", "console"),
-        ("cluster up --tls --base-port 0", "cryptography", "certs"),
     ],
 )
 def test_a_command_gives_the_advice_before_it_does_anything(arguments, module, name, tmp_path, monkeypatch):

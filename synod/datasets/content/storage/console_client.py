@@ -6,8 +6,6 @@ The token goes only to the given URLs, and only over TLS or to this machine.
 
 from __future__ import annotations
 
-import random
-import ssl
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -19,7 +17,7 @@ import msgspec
 
 from replica.client.transport.tls import is_loopback
 from synod.filestore.errors import AccessDenied, Changed, ContentError, NoData, Unavailable
-from synod.filestore.http_connections import ANSWER_TIMEOUT_S, NETWORK_ERRORS, HttpConnections, Reply
+from synod.filestore.http_connections import ANSWER_TIMEOUT_S, HttpConnections, Reply, RequestFailed
 from synod.filestore.http_proxy import proxy_hint
 
 API: Final = "/api/synod/files/"
@@ -102,6 +100,8 @@ class ConsoleClient:
         Raises:
             ContentError: also `ConsolesUnavailable`, `AccessDenied`, `NoData` and `Changed`.
         """
+        from tenacity import Retrying, retry_if_result, stop_after_attempt, wait_exponential, wait_random
+
         route = self.route
         if not route.consoles:
             raise ConsolesUnavailable(
@@ -111,21 +111,33 @@ class ConsoleClient:
         query = urlencode({"cluster": route.cluster, "prefix": route.prefix, "root": route.root, **params})
         sent = {**(headers or {}), **({"Authorization": f"Bearer {route.token}"} if route.token else {})}
         failures: dict[str, _ConsoleFailed] = {}
-        deadline = None
-        for number in range(rounds):
+        failed_at: list[float] = []
+
+        def try_each() -> bytes | None:
             due = [url for url in route.consoles if url not in failures or failures[url].transient]
-            if not due or (deadline is not None and time.monotonic() > deadline):
-                break
-            if number:
-                time.sleep(BACKOFF_INITIAL_S * 2 ** (number - 1) * random.uniform(1, 1.25))
             for url in sorted(due, key=lambda url: url != self._preferred):
                 try:
                     reply = self._send(method, f"{url.rstrip('/')}{API}{name}?{query}", sent, body, timeout_s)
                 except _ConsoleFailed as failure:
-                    failures[url], deadline = failure, deadline or time.monotonic() + RETRY_S
+                    failures[url] = failure
+                    failed_at.append(time.monotonic())
                 else:
                     self._preferred = url
                     return _body_of(url, reply)
+            return None
+
+        def is_worth_repeating(result: bytes | None) -> bool:
+            is_transient = result is None and any(failure.transient for failure in failures.values())
+            return is_transient and time.monotonic() <= failed_at[0] + RETRY_S
+
+        result = Retrying(
+            retry=retry_if_result(is_worth_repeating),
+            stop=stop_after_attempt(rounds),
+            wait=wait_exponential(BACKOFF_INITIAL_S) + wait_random(0, BACKOFF_INITIAL_S),
+            retry_error_callback=lambda _: None,
+        )(try_each)
+        if result is not None:
+            return result
         reasons = "; ".join(f"{url}: {failure}" for url, failure in failures.items())
         error = ConsolesUnavailable(f"no console serves {route.root or 'this store'} ({reasons})")
         error.serves_another = any(failure.status == HTTPStatus.MISDIRECTED_REQUEST for failure in failures.values())
@@ -145,18 +157,14 @@ class ConsoleClient:
             raise _ConsoleFailed("a password or a token is not sent to another host in plain text: serve HTTPS")
         try:
             reply = self.connections.request(method, url, headers, None if body is None else body(), timeout_s)
-        except ContentError:
-            raise
-        except NETWORK_ERRORS as error:
-            reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            reason += proxy_hint(url)
-            raise _ConsoleFailed(reason, transient=not isinstance(error, ssl.SSLCertVerificationError)) from None
+        except RequestFailed as error:
+            raise _ConsoleFailed(f"{error}{proxy_hint(url)}", transient=error.is_transient) from None
         if HTTPStatus.MULTIPLE_CHOICES <= reply.status < HTTPStatus.BAD_REQUEST:
             raise _ConsoleFailed(f"it redirects to {reply.headers.get('location')!r}, and redirects are not followed")
         if API_HEADER in reply.headers or (refusal := _refusal_of(reply)).error_code in _ERRORS:
             return reply
         is_other_server = reply.status in {HTTPStatus.OK, HTTPStatus.NOT_FOUND, HTTPStatus.NOT_IMPLEMENTED}
-        reason = "it is not a console of this release" if is_other_server else refusal.message
+        reason = "it is not a console" if is_other_server else refusal.message
         raise _ConsoleFailed(f"HTTP {reply.status}: {reason}", status=reply.status)
 
 

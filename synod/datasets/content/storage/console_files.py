@@ -23,7 +23,7 @@ from replica.access.passwords import environment_token
 from synod.datasets.content.storage.console_client import ConsoleClient, ConsoleRoute
 from synod.filestore.drivers import is_managed
 from synod.filestore.errors import NoData
-from synod.filestore.http_connections import NETWORK_ERRORS
+from synod.filestore.http_connections import RequestFailed
 
 LIST_TIMEOUT_S: Final = 1800.0
 """A listing may cover all files of a store."""
@@ -99,7 +99,7 @@ class ConsoleFiles:
         headers = {"Range": f"bytes={start}-{end - 1}"}
         if self.presigns and end >= PRESIGNED_READ_BYTES_MIN:
             url = self._link(path)
-            with suppress(*NETWORK_ERRORS):
+            with suppress(RequestFailed):
                 if (reply := self.connections.request("GET", url, headers)).status == HTTPStatus.PARTIAL_CONTENT:
                     return reply.body
             self.pause_presigning()

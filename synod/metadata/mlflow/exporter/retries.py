@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Final
 
 import requests
 from requests.adapters import HTTPAdapter
+from tenacity import RetryCallState, Retrying, retry_if_exception, wait_exponential
 from urllib3.exceptions import InvalidHeader
 from urllib3.util import Retry
 
@@ -47,22 +48,26 @@ class RequestTooLarge(Exception):
     """The server or its proxy has refused a request for its size."""
 
 
-class Backoff:
-    """The growing pauses between the attempts of one request."""
+class _RateLimited(Exception):
+    def __init__(self, retry_after_s: float) -> None:
+        self.retry_after_s = retry_after_s
 
-    def __init__(self) -> None:
-        self._pause_s = PAUSE_FIRST_S
-        self._failed_at: float | None = None
 
-    def wait(self, limit_s: float, at_least_s: float = 0.0) -> bool:
-        """Pause and return True, unless that would end more than ``limit_s`` after the first failure."""
-        now, pause_s = time.monotonic(), max(self._pause_s, at_least_s)
-        self._failed_at = self._failed_at or now
-        if now + pause_s > self._failed_at + limit_s:
-            return False
-        time.sleep(pause_s)
-        self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
-        return True
+def retrying(is_transient: Callable[[BaseException], bool], limit_s: float) -> Retrying:
+    """Return a loop with growing pauses, none of which ends more than ``limit_s`` after the first failure."""
+    backoff = wait_exponential(PAUSE_FIRST_S, PAUSE_MAX_S)
+    first_failure_s: float | None = None
+
+    def pause_s(state: RetryCallState) -> float:
+        error = state.outcome.exception() if state.outcome else None
+        return max(backoff(state), error.retry_after_s if isinstance(error, _RateLimited) else 0)
+
+    def is_over(state: RetryCallState) -> bool:
+        nonlocal first_failure_s
+        first_failure_s = first_failure_s or time.monotonic()  # a request may take longer than the limit to time out
+        return time.monotonic() + state.upcoming_sleep > first_failure_s + limit_s
+
+    return Retrying(retry=retry_if_exception(is_transient), wait=pause_s, stop=is_over, reraise=True)
 
 
 class RetryingAdapter(HTTPAdapter):
@@ -75,27 +80,32 @@ class RetryingAdapter(HTTPAdapter):
     def send(self, request: requests.PreparedRequest, *args: Any, **kwargs: Any) -> requests.Response:
         """Send a request. Raises `OutcomeUnknown`, `RequestTooLarge`, and the errors of `requests`."""
         is_repeatable = request.method in {"GET", "PUT", "PATCH"} or _REPEATABLE.search(request.path_url)
-        outage, rate_limit = Backoff(), Backoff()
-        while True:
+
+        def send_once() -> requests.Response:
             try:
-                response = self._send_once(request, *args, **kwargs)
+                return self._send_once(request, *args, **kwargs)
             except requests.RequestException as error:
-                if not is_repeatable:
-                    raise OutcomeUnknown(str(error)) from error
-                if not self._has_connected or not outage.wait(OUTAGE_S):  # a mistyped address fails at once
+                if is_repeatable:
                     raise
-            else:
-                if response.status_code != HTTPStatus.TOO_MANY_REQUESTS:
-                    return response
-                if not rate_limit.wait(RATE_LIMIT_S, _retry_after_s(response)):
-                    raise requests.HTTPError(f"the server's rate limit (429) lasts over {RATE_LIMIT_S:g} s")
-            if hasattr(request.body, "seek"):
-                requests.utils.rewind_body(request)
+                raise OutcomeUnknown(str(error)) from error
+
+        def is_outage(error: BaseException) -> bool:  # a mistyped address fails at once
+            return self._has_connected and isinstance(error, requests.RequestException)
+
+        rate_limit = retrying(lambda error: isinstance(error, _RateLimited), RATE_LIMIT_S)
+        try:
+            return rate_limit(lambda: retrying(is_outage, OUTAGE_S)(send_once))
+        except _RateLimited:
+            raise requests.HTTPError(f"the server's rate limit (429) lasts over {RATE_LIMIT_S:g} s") from None
 
     def _send_once(self, request: requests.PreparedRequest, *args: Any, **kwargs: Any) -> requests.Response:
+        if hasattr(request.body, "seek"):
+            requests.utils.rewind_body(request)
         response = super().send(request, *args, **kwargs)
         self._has_connected = True
         content, status = response.content, response.status_code  # read here, where a broken body can be retried
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
+            raise _RateLimited(_retry_after_s(response))
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             raise RequestTooLarge("the request is too large for the server (413)")
         if status in _TRANSIENT and not REFUSED_BY_DATABASE.search(text := content.decode(errors="replace")):

@@ -95,15 +95,16 @@ class TargetServer:
 
     def write_once(self, write: Callable[[], R], look: Callable[[], R | None]) -> R:
         """Make a write that must not be made twice. If its outcome is unknown, ``look`` returns its result, if any."""
-        backoff = retries.Backoff()
-        while True:
-            try:
-                return write()
-            except MlflowException as error:
-                if not isinstance(error.__context__, retries.OutcomeUnknown) or not backoff.wait(retries.OUTAGE_S):
-                    raise
-            if found := look():
+
+        def is_unknown(error: BaseException) -> bool:
+            return isinstance(error, MlflowException) and isinstance(error.__context__, retries.OutcomeUnknown)
+
+        for attempt in retries.retrying(is_unknown, retries.OUTAGE_S):
+            if attempt.retry_state.attempt_number > 1 and (found := look()):
                 return found
+            with attempt:
+                return write()
+        raise AssertionError("the last attempt raises")
 
     def write_batch(
         self, items: Sequence[T], write: Callable[[Sequence[T]], object], label: Callable[[T], str]
