@@ -83,6 +83,7 @@ nav:
           - how-to/kubernetes.md
       - Machine learning:
           - how-to/tracking.md
+          - how-to/choose-a-store.md
           - how-to/porting.md
           - how-to/frameworks.md
           - how-to/promotions.md

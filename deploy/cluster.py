@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from deploy.administration import admin, etcd
 from deploy.administration.members import POLL_S, ProtocolSwitch
 from deploy.configuration.hosts import load_hosts
-from deploy.configuration.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
+from deploy.configuration.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, default_directory, load
 from deploy.drivers import find_driver, start_script
 from deploy.emulation.disk_faults import HUNG
 from deploy.emulation.packet_links import RelayCounters
@@ -38,7 +38,6 @@ from deploy.local_cluster.reconfiguration import Reconfigurer
 from deploy.local_cluster.shaping import LinkRoundTrip, parse_shaping
 from deploy.local_cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 from replica.consensus.timing import require_overridable
-from replica.files.cluster_directory import default_directory
 from replica.files.unfinished import MARKER, describe_unfinished, marked_unfinished
 
 if TYPE_CHECKING:

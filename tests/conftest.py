@@ -43,11 +43,18 @@ def pytest_collection_modifyitems(items):
 def private_home(tmp_path_factory):
     """Point SYNOD_HOME at a temporary directory, so that no test touches the user's spool or local store."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("SYNOD_HOME", str(tmp_path_factory.mktemp("synod-home")))
+        patch.setenv("SYNOD_HOME", str(home := tmp_path_factory.mktemp("synod-home")))
         patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("data-home")))
         for name in ("SYNOD_SPOOL", "SYNOD_ARTIFACTS", "SYNOD_CONSOLE", "SYNOD_OFFLINE", "SYNOD_DISABLED"):
             patch.delenv(name, raising=False)
-        yield
+        yield home
+
+
+@pytest.fixture(autouse=True)
+def withdrawn_choice(private_home):
+    """Keep a cluster that one test's `synod cluster up` has chosen from becoming the next one's store."""
+    yield
+    (private_home / "choice.json").unlink(missing_ok=True)
 
 
 @pytest.fixture(autouse=True)

@@ -19,6 +19,7 @@ from click.core import ParameterSource
 
 from deploy.administration.members import LEADER_TIMEOUT_S
 from deploy.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ReplicaStatus, default_directory
+from deploy.commands.choice import choose, is_chosen
 from deploy.commands.member import member
 from deploy.commands.options import (
     base_port_option,
@@ -47,6 +48,7 @@ from synod.cli.recover import WARNING
 from synod.cli.serve import warn_of_weak_options
 from synod.cli.status import describe_health, table
 from synod.cli.summaries import SummaryGroup
+from synod.cli.use import change_choice
 
 __all__ = ["cluster", "member", "parse_option"]
 
@@ -120,7 +122,8 @@ def up(
     """Start a cluster and wait until it is ready.
 
     If the directory already holds a cluster, start its stopped replicas. Options that describe another are refused.
-    A new cluster that fails to start is deleted.
+    A new cluster that fails to start is deleted. Programs and commands that name no store then use this cluster, as
+    after `synod use`.
     """
     if hosts:
         _reject_with_hosts(driver)
@@ -178,6 +181,7 @@ def up(
             for name in ("authority", "certificate", "key"):
                 file = shlex.quote(getattr(found.access, name))
                 click.echo(printable(f"  export SYNOD_TLS_{name.upper()}={file}"))
+    choose(found)
 
 
 def _settings_in_effect(given: dict[str, Any], layout: ClusterLayout) -> set[str]:
@@ -263,7 +267,10 @@ def _abandon(found: Cluster) -> None:
 @click.option("--wipe", is_flag=True, help="Delete the directory and all data.")
 @cli_errors()
 def down(folder: Path | None, wipe: bool) -> None:
-    """Shut all replicas down; the data is kept unless --wipe is given."""
+    """Shut all replicas down; the data is kept unless --wipe is given.
+
+    If this cluster is the chosen store, runs then go to the local store again.
+    """
     folder = folder or default_directory()
     if wipe and is_unfinished(folder):  # no replica runs there
         try:
@@ -287,6 +294,8 @@ def down(folder: Path | None, wipe: bool) -> None:
     if killed:
         click.echo(f"replicas {', '.join(map(str, killed))} did not shut down in time and were killed")
     click.echo("the cluster is down" + (" and its data is deleted" if wipe else ""))
+    if is_chosen(folder):
+        change_choice(None, err=True)
 
 
 @cluster.command()
@@ -462,3 +471,5 @@ def recover(folder: Path | None, survivors: str, accept_loss: bool) -> None:
     found.up()
     click.echo(f"replicas {', '.join(map(str, chosen))} now form cluster {found.layout.cluster}")
     click.echo(f"endpoints: {','.join(found.endpoints)}")
+    if is_chosen(found.folder):
+        choose(found)

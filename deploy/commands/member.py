@@ -297,9 +297,9 @@ def defrag(target: ClusterTarget, *, replicas: tuple[int, ...]) -> None:
     """Return unused disk space of REPLICAS (default: all) to the file system, one replica at a time.
 
     Replicas do this automatically when disk space is low. Only data that was deleted and compacted is freed.
-    --endpoints may be local: or file:PATH. Without any cluster, the local store is meant.
+    --endpoints may be local: or file:PATH.
     """
-    if url := target.embedded_store():
+    if url := target.store_url:
         from deploy.administration.embedded_stores import defragment
 
         if set(replicas) - {1}:

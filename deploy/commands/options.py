@@ -19,6 +19,9 @@ from deploy.administration.members import ChangeRejected, Members
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
 from replica.access.passwords import environment_token
+from replica.client.errors import InvalidArgument
+from replica.client.options import OptionFields
+from replica.client.store_choice import ENDPOINTS_VARIABLE, find_choice, select_url, with_choice
 from replica.files.unfinished import is_unfinished
 from replica.text.output import printable
 from synod.cli.arguments import combine_options
@@ -89,14 +92,6 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
     named: bool = False
     """Whether an option names the target, rather than the environment or a default."""
 
-    def embedded_store(self) -> str:
-        """Return the URL of the store that is meant instead of a cluster; empty if none is."""
-        from synod.metadata.tracking.settings import LOCAL_URL, local_store
-
-        if self.store_url or self.endpoints or self.folder or os.environ.get("SYNOD_CLUSTER"):
-            return self.store_url
-        return LOCAL_URL if not Cluster.exists(default_directory()) and local_store().is_dir() else ""
-
     def cluster(self) -> Cluster:
         """Open the local cluster."""
         if self.store_url:
@@ -125,7 +120,7 @@ _endpoint_options = combine_options(
         default="",
         metavar="HOST:PORT,...",
         help="Client addresses, or @FILE, of a cluster not created by `synod cluster`. One live replica is enough."
-        "  [default: $SYNOD_ENDPOINTS, unless the default directory holds a cluster]",
+        "  [default: $SYNOD_ENDPOINTS, or the cluster of `synod use`]",
     ),
     *(
         click.option(flag, envvar=variable, default="", metavar=metavar, help=f"With --endpoints: {text}.")
@@ -158,34 +153,71 @@ def target_options(function: F) -> F:
         if folder is not None and endpoints:
             raise click.UsageError("--folder and --endpoints name two clusters: give one of them")
         named = folder is not None or bool(endpoints)
-        endpoints = endpoints if named else _default_endpoints()
-        embedded = re.match(r"(local|file):(?!\d+(,|$))", endpoints) is not None
+        tls: OptionFields = {"tls_authority": tls_authority, "tls_certificate": tls_certificate, "tls_key": tls_key}
+        try:
+            if not named:
+                folder, endpoints = _default_target()
+            tls = with_choice(endpoints, tls)
+        except InvalidArgument as error:
+            raise click.ClickException(str(error)) from None
+        embedded = _is_embedded(endpoints)
         target = ClusterTarget(
             named=named,
             store_url=endpoints if embedded else "",
             folder=folder,
             access=admin.Access(
-                authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token or environment_token()
+                authority=tls["tls_authority"],
+                certificate=tls["tls_certificate"],
+                key=tls["tls_key"],
+                token=token or environment_token(),
             ),
             endpoints=_addresses(endpoints) if endpoints and not embedded else (),
         )
+        if cluster := tls.get("cluster"):
+            _require_cluster(target, cluster)
         return function(target=target, **rest)
 
     return cast("F", command)
 
 
-def _default_endpoints() -> str:
-    """Return ``SYNOD_ENDPOINTS``, unless there is a local cluster, whose replicas a command must start and stop."""
-    endpoints = os.environ.get("SYNOD_ENDPOINTS", "")
-    if endpoints and Cluster.exists(default_directory()):
-        note = f"Using the cluster in {default_directory()}; for that of SYNOD_ENDPOINTS, pass --endpoints"
-        click.echo(printable(note), err=True)
-        return ""
-    return endpoints
+def _is_embedded(url: str) -> bool:
+    return re.match(r"(local|file):(?!\d+(,|$))", url) is not None
+
+
+def _default_target() -> tuple[Path | None, str]:
+    """Return the directory or the endpoints of the store that `select_url` names. Raises `InvalidArgument`.
+
+    Only with its directory can a command start and stop a cluster's replicas, so that is preferred to its endpoints.
+    """
+    url, directory = select_url(""), default_directory()
+    choice, has_directory = find_choice(url), Cluster.exists(directory)
+    if not url or (choice and has_directory and os.environ.get("SYNOD_CLUSTER")):  # a variable overrides the choice
+        return None, ""
+    if choice is not None:
+        choice.require_reachable()
+    if not has_directory:
+        return (Path(choice.directory), "") if choice and choice.directory else (None, url)
+    with cli_errors():
+        own = Cluster.open(directory).endpoints
+    if _is_embedded(url) or url == "memory:" or set(own).isdisjoint(_addresses(url)):
+        other = f"{choice.description} is chosen" if choice else f"{ENDPOINTS_VARIABLE} names another store"
+        raise click.UsageError(f"{directory} holds a cluster, but {other}: pass --folder or --endpoints")
+    return None, ""
+
+
+def _require_cluster(target: ClusterTarget, cluster: str) -> None:
+    """Refuse another cluster at the chosen one's addresses. The calls of an administrator carry no cluster's id."""
+    for endpoint in target.endpoints:
+        with suppress(admin.AdminError):  # the command reports a cluster that is down
+            found = admin.status(endpoint, timeout_s=2.0, access=target.access).cluster
+            if found != cluster:
+                raise click.ClickException(
+                    f"{endpoint} belongs to the cluster {found}, and not to the chosen {cluster}; nothing was done. "
+                    "`synod use HOST:PORT` chooses another cluster"
+                )
 
 
 def _addresses(text: str) -> tuple[str, ...]:
-    from replica.client.errors import InvalidArgument
     from replica.client.transport.addresses import Addresses
     from replica.client.transport.grpc import parse_endpoints
 

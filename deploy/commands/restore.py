@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from deploy.cluster import Cluster, ClusterError, default_directory
+from deploy.cluster import Cluster, ClusterError
 from deploy.commands.options import base_port_option, cli_errors, parse_option
 from deploy.configuration.layout import CERTIFICATES, ENDPOINTS, FILE_NAME
 from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
@@ -24,7 +24,6 @@ from replica.text.plurals import counted
 from synod.cli import complete_backup
 from synod.cli.arguments import command_line
 from synod.cli.backup import backup_input
-from synod.cli.local_store import default_cluster_runs
 from synod.cli.serve import read_config, warn_of_weak_options
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ def restore(
     --config FILE   one replica: run it on every host, then start the replicas
     SYNOD_DATA      likewise, configured by variables, as in a container
     --folder NEW    a cluster on this machine; --replicas and the options after it describe it
-    none of these   the local store, if this machine has no cluster
+    --endpoints URL the local store, which is local:, or a file: store
 
     Keys keep their revisions and versions, leases get their full TTL, and users have the rights that they had then. The
     store has a new identity, so it rejects replicas and clients of the original, even at the same addresses. Under a
@@ -155,7 +154,12 @@ def restore(
             click.echo("start the replicas once every member is restored and has printed this cluster name")
         else:
             _reject_options("is for a replica of a cluster", "config", "settings", "label")
-            url = endpoints or os.environ.get("SYNOD_ENDPOINTS") or _default_store()
+            url = endpoints or os.environ.get("SYNOD_ENDPOINTS")
+            if not url:
+                raise click.UsageError(
+                    "name the target: --config FILE, --folder NEW, or --endpoints local: for the local store; "
+                    "nothing was restored"
+                )
             with _open_keys(file, snapshot) as source:
                 restored = restore_embedded(
                     source, url, replace=replace, revision_gap=revision_gap, command=command_line()
@@ -177,21 +181,6 @@ def _rehearse(file: str, snapshot: str | None) -> None:
     else:
         with backup_input(file) as source:
             complete_backup.rehearse(source, None)
-
-
-def _default_store() -> str:
-    """Return the local store's URL, unless a cluster may be meant."""
-    if Cluster.exists(default_directory()) or is_unfinished(default_directory()) or default_cluster_runs():
-        raise click.UsageError(
-            "this machine has a cluster, so name the target: --folder NEW, --config FILE, or --endpoints local: for "
-            "the local store; nothing was restored"
-        )
-    click.echo(
-        "Restoring the local store, since no target is named: a stopped cluster, such as one of Compose, is not "
-        "restored by this. For that, run this command in each replica's container, or with its --config.",
-        err=True,
-    )
-    return "local:"
 
 
 def _reject_options(why: str, *names: str) -> None:

@@ -16,7 +16,7 @@ def retention() -> None:
     """Turn automatic compaction on or off.
 
     The policy is recorded in the store, and overrides the replicas' configuration. `synod status` shows it.
-    --endpoints may be local: or file:PATH. Without any cluster, the local store is meant.
+    --endpoints may be local: or file:PATH.
     """
 
 
@@ -54,7 +54,7 @@ def off(target: ClusterTarget) -> None:
 
 
 def _record(target: ClusterTarget, policy: Retention) -> None:
-    if url := target.embedded_store():
+    if url := target.store_url:
         from deploy.administration.embedded_stores import set_retention
 
         set_retention(url, policy)
@@ -72,7 +72,7 @@ def _old_metadata_prefixes(target: ClusterTarget) -> list[str]:
     from synod.metadata.storage.discovery import find_prefixes
     from synod.metadata.storage.keys import Keys
 
-    if url := target.embedded_store():
+    if url := target.store_url:
         find_store(url)
     access = admin.OPEN if url else target.credentials()
     try:

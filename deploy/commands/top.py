@@ -23,7 +23,7 @@ from replica.client.transport.grpc import parse_endpoints
 from replica.text.output import json_text
 from replica.wire.v1 import admin_pb2
 from synod.cli.arguments import Duration
-from synod.cli.connection import connection_options
+from synod.cli.connection import client_options, connection_options
 from synod.cli.status import describe_health, table
 
 CLEAR = "\x1b[H\x1b[J"
@@ -174,8 +174,13 @@ def top(
 
     Rates cover the time since the previous sample. With --json, print one line per sample.
     """
-    access = admin.Access(authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token)
     try:
+        tls = client_options(
+            endpoints=endpoints, tls_authority=tls_authority, tls_certificate=tls_certificate, tls_key=tls_key
+        )
+        access = admin.Access(
+            authority=tls["tls_authority"], certificate=tls["tls_certificate"], key=tls["tls_key"], token=token
+        )
         sampler = Sampler(Addresses(endpoints, parse_endpoints).now(), access)
     except InvalidArgument as error:
         raise click.BadParameter(error.reason, param_hint="--endpoints") from None

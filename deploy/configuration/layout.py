@@ -6,6 +6,7 @@ replicas decide the membership, and `Cluster` updates the file to match.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -14,11 +15,10 @@ import msgspec
 
 from deploy.configuration.hosts import Host
 from replica.files.atomic_files import write_atomically
-from replica.files.cluster_directory import LAYOUT_FILE
 from replica.files.textfiles import TextFileError, read_text
 from replica.text.addresses import host_of
 
-FILE_NAME = LAYOUT_FILE
+FILE_NAME = "cluster.json"
 CERTIFICATES = "certs"
 """Subdirectory with the CA and certificates of a TLS cluster."""
 
@@ -26,6 +26,11 @@ ENDPOINTS = "endpoints"
 """File that lists the client addresses, one per line."""
 
 FORMAT = 1
+
+
+def default_directory() -> Path:
+    """Return the default cluster directory: ``$SYNOD_CLUSTER``, or ``data/cluster``."""
+    return Path(os.environ.get("SYNOD_CLUSTER") or "data/cluster")
 
 
 class LayoutError(Exception):
@@ -117,8 +122,6 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     """The machines of the driver ``hosts``, as listed when the cluster was created."""
     disk_faults: bool = False
     """True if the replicas' syncs are intercepted, so that they can be delayed (`deploy.emulation.disk_faults`)."""
-    in_service: bool = False
-    """True from the start of a replica until the cluster is brought down. Client commands read it too."""
     congestion_control: str = ""
     """TCP's congestion control on the links through the packet relay; empty for the kernel's default."""
 

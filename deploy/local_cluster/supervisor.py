@@ -73,15 +73,11 @@ class Supervisor:
     def start(self, replica: ReplicaLayout) -> None:
         with cluster_errors():
             self._driver.start(self._directory.path, self._directory.layout, replica)
-        self._directory.layout.in_service = True
         self._directory.save()
 
     def ensure_running(self, replica: ReplicaLayout) -> None:
         if not self.alive(replica):
             self.start(replica)
-        elif not self._directory.layout.in_service:  # a killed command has started it
-            self._directory.layout.in_service = True
-            self._directory.save()
 
     def stop(self, replica: ReplicaLayout, timeout_s: float = STOP_TIMEOUT_S) -> bool:
         """Stop a replica if it is running. Return False if it had to be killed."""
@@ -121,7 +117,6 @@ class Supervisor:
             claim.release()
         self._directory.layout.groups = []
         self._directory.layout.places = []
-        self._directory.layout.in_service = False
         self._directory.save(groups=True)
 
     def status(self) -> list[ReplicaStatus]:

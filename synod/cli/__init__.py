@@ -48,6 +48,7 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
         "status": "synod.cli.status:status",
         "team": "synod.cli.team:team",
         "txn": "synod.cli.txn:txn",
+        "use": "synod.cli.use:use",
         "user": "synod.cli.auth:user",
         "version": "synod.cli.version:version",
         "watch": "synod.cli.coordination:watch",

@@ -14,9 +14,9 @@ from click.core import ParameterSource
 
 from replica.extras import require
 from synod.cli.arguments import Duration, timeout_option
-from synod.cli.connection import endpoints_option, tls_options
+from synod.cli.connection import client_options, endpoints_option, tls_options
 from synod.cli.environment import prefix_options
-from synod.cli.exit_status import USAGE, fail
+from synod.cli.exit_status import USAGE, exit_on_error, fail
 from synod.cli.local_store import with_local_default
 
 PORT: Final = 8400
@@ -133,8 +133,8 @@ def console(
 
     It shows runs and their curves, models and data sets with their versions, lineage, the audit log, and the replicas.
     MLflow's clients take its address as MLFLOW_TRACKING_URI.
-    If the cluster requires authentication, each visitor signs in. Without endpoints, and with no cluster at the
-    default ones, it shows the local store that synod.start_run uses.
+    If the cluster requires authentication, each visitor signs in. Without endpoints, it shows the store that
+    synod.start_run uses: the cluster of `synod use`, or else the local store.
     """
     if teams and click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT:
         raise click.UsageError("--teams serves the prefixes of all teams: leave out --prefix and --team")
@@ -144,7 +144,11 @@ def console(
     from synod.filestore.sources import default_location, local_path
     from synod.metadata.storage.addresses import process_root
 
-    endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]
+    with exit_on_error(as_json=False):
+        endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]
+        options = client_options(
+            endpoints=endpoints, tls_authority=tls_authority, tls_certificate=tls_certificate, tls_key=tls_key
+        )
     if endpoints.startswith("local:") and local_path(default_location()) is not None:
         data = (*data, default_location())
     settings = Settings(
@@ -159,9 +163,10 @@ def console(
         port=port,
         allowed_hosts=allowed_hosts,
         timeout_s=timeout_s,
-        tls_authority=tls_authority,
-        tls_certificate=tls_certificate,
-        tls_key=tls_key,
+        cluster=options.get("cluster", ""),
+        tls_authority=options["tls_authority"],
+        tls_certificate=options["tls_certificate"],
+        tls_key=options["tls_key"],
         base_path=base_path,
         cookie_key_file=cookie_key_file,
         public_url=public_url,

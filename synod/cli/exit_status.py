@@ -44,13 +44,15 @@ def exit_on_error(*, as_json: bool, special: Mapping[type[Exception], int] | Non
 
     ``special`` overrides the status for some error classes.
     """
-    from replica.client import LeaseUnknown, SynodError
+    from replica.client import LeaseUnknown, SynodError, WrongCluster
 
     try:
         yield
     except SynodError as error:
         if isinstance(error, LeaseUnknown):  # its own advice names Python's methods
             error.advice = "`synod lease list` shows the leases that exist"
+        elif isinstance(error, WrongCluster):
+            error.advice = "check the endpoints and the versions; `synod use HOST:PORT` chooses another cluster"
         if as_json:
             facts = {
                 "error": type(error).__name__,

@@ -1,4 +1,4 @@
-"""Fallback to the local store (``local:`` URLs) when a command is given no endpoints."""
+"""The store of the commands about runs, which without endpoints and without a choice is the local store."""
 
 from __future__ import annotations
 
@@ -8,45 +8,42 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from replica.files.cluster_directory import default_directory, is_in_service
 from replica.text.addresses import split_address
 from replica.text.output import printable
 from synod.cli.connection import DEFAULT_ENDPOINTS
 
 PROBE_TIMEOUT_S: Final = 0.5
 
-_LAST_NOTE: Final = f"{__name__}.note"
+_NOTED: Final = f"{__name__}.noted"
 
 
-def with_local_default(connection: dict[str, Any], *, create: bool = False, strict: bool = False) -> dict[str, Any]:
-    """Use the local store if no replica listens at the default endpoints, and it exists or may be created.
+def with_local_default(connection: dict[str, Any], *, create: bool = False) -> dict[str, Any]:
+    """Connect to the store of `synod.start_run`, and say how to reach another that may have the user's runs.
 
-    Commands that back up, restore or delete are ``strict``: beside a cluster that was not brought down, silence at the
-    default endpoints is an outage, and acting on another store would report a success that is none.
+    Raises `Unavailable` if that is a local store which does not exist, unless the command may ``create`` it.
     """
     context = click.get_current_context(silent=True)
     if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return connection
+    from replica.client import Unavailable
+    from replica.client.store_choice import find_choice
     from synod.metadata.tracking.settings import LOCAL_URL, local_store
 
     exists = local_store().is_dir()
-    if not exists and not create:
+    if (choice := find_choice(connection["endpoints"])) is not None:
+        if exists:
+            _note(context, f"Using {choice.description}; for the local store, pass --endpoints {LOCAL_URL}")
         return connection
-    if _is_listening(connection["endpoints"]):
-        note = f"Using the cluster at {connection['endpoints']}" if exists else ""
-    elif strict and is_in_service(default_directory()):
-        note = f"Waiting for {connection['endpoints']}: the cluster in {default_directory()} was not brought down"
-    else:
-        return connection | {"endpoints": LOCAL_URL}
-    if note and context.meta.get(_LAST_NOTE) != note:  # a command may open the store several times
-        context.meta[_LAST_NOTE] = note
-        click.echo(printable(f"{note}; for the local store, use --endpoints {LOCAL_URL}"), err=True)
-    return connection
-
-
-def default_cluster_runs() -> bool:
-    """Return True if a replica listens at the default endpoints."""
-    return _is_listening(DEFAULT_ENDPOINTS)
+    unchosen = _find_listener()  # only for the message: what listens never decides which store is used
+    advice = f"for the cluster at {unchosen}, run `synod use {unchosen}`" if unchosen else ""
+    if not (exists or create):
+        error = Unavailable("no cluster is chosen, and there is no local store yet")
+        error.advice = advice or "record a run first, or choose a cluster with `synod use` or --endpoints"
+        raise error
+    if advice or not exists:
+        action = "Using the local store" if exists else f"Starting the local store in {local_store()}"
+        _note(context, "; ".join(filter(None, [action, advice])))
+    return connection | {"endpoints": LOCAL_URL}
 
 
 def require_local_store(url: str) -> None:
@@ -58,11 +55,19 @@ def require_local_store(url: str) -> None:
             raise click.ClickException(f"there is no local store in {local_store(url)}")
 
 
-def _is_listening(endpoints: str) -> bool:
-    for endpoint in endpoints.split(","):
+def _note(context: click.Context, text: str) -> None:
+    """Print a line once, although a command may open the store several times. With --json, errors alone are printed."""
+    if not (context.meta.get(_NOTED) or context.params.get("as_json")):
+        context.meta[_NOTED] = True
+        click.echo(printable(text), err=True)
+
+
+def _find_listener() -> str:
+    """Return the first of the default endpoints that accepts a connection, or an empty string."""
+    for endpoint in DEFAULT_ENDPOINTS.split(","):
         try:
             socket.create_connection(split_address(endpoint), PROBE_TIMEOUT_S).close()
         except OSError:
             continue
-        return True
-    return False
+        return endpoint
+    return ""

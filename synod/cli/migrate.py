@@ -14,7 +14,7 @@ import click
 from replica.text.addresses import split_address
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
-from synod.cli.connection import connection_options
+from synod.cli.connection import client_options, connection_options
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from synod.cli.summaries import SummaryGroup
 
@@ -155,7 +155,7 @@ def _synod(connection: dict[str, Any]) -> Synod:
     from replica.client import connect_async
     from replica.gateways.etcd.migration import Synod
 
-    return Synod(connect_async(connection.pop("endpoints"), **connection))
+    return Synod(connect_async(connection["endpoints"], **client_options(**connection)))
 
 
 def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: str) -> Etcd:

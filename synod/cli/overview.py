@@ -19,6 +19,7 @@ SECTIONS: Final = {
     },
     "Cluster": {
         "cluster": "Start, inspect and inject faults into a cluster on this machine or on several.",
+        "use": "Choose the cluster for programs and commands that name no store, or show the choice.",
         "status": "Show every replica of the cluster.",
         "top": "Show live replica status: role, ballot, lag, throughput and queues.",
         "serve": "Run one replica until it receives SIGTERM or SIGINT.",

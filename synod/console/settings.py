@@ -24,6 +24,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The store's endpoints, the listen address, and the allowed host names."""
 
     endpoints: str
+    cluster: str = ""
+    """The id of the only cluster to accept at the endpoints; by default any."""
     prefix: str = "md/"
     host: str = "127.0.0.1"
     port: int = PORT

@@ -55,7 +55,7 @@ def _join(store: Store, external_id: str, step: int, options: Mapping[str, Any])
     settings = {
         name: options[name] for name in ("exit_timeout_s", "mask_secrets", "storage_options") if name in options
     }
-    config = run_config(_own_options(), location=_artifact_location(options.get("artifacts")), **settings)
+    config = run_config(_own_options(store.url), location=_artifact_location(options.get("artifacts")), **settings)
 
     found, _ = store.call(lambda inner: find_run(metadata._inner(inner).backend, external_id))
     if not isinstance(found, Execution) or is_deleted(found):

@@ -39,13 +39,26 @@ class ComposeProcesses:
     def volume(self, service: str) -> str:
         return str(self._directory / service)
 
+    def start_console(self) -> str:
+        """Start the console at its published address, and return its URL."""
+        address = self._addresses["console:8400"]
+        command = [sys.executable, "-m", "synod.cli", "console", "--port", address.partition(":")[2]]
+        variables = os.environ | self._variables("console")
+        process = self._processes["console"] = subprocess.Popen(command, env=variables, stdout=subprocess.PIPE)
+        with process.stdout:
+            assert b"The console is at" in process.stdout.readline()
+        return f"http://{address}"
+
+    def published(self, service: str) -> str:
+        return self._addresses[f"{service}:7002"]
+
     def close(self) -> None:
         self._kill(*self._processes)
 
     def _docker(self, arguments: list[str]) -> str:
         match [word for word in arguments if word not in FLAGS]:
             case ["compose", "up", "--wait"]:
-                self._start(*REPLICAS)
+                self._start(*(service for service in REPLICAS if service not in self._processes))
                 for address in (self._addresses[f"{service}:7001"] for service in REPLICAS):
                     Members([address]).wait_ready(address, TIMEOUT_S)
             case ["compose", "up", service]:
@@ -83,7 +96,9 @@ class ComposeProcesses:
             return self._addresses[published.get(address[0], address[0].replace("0.0.0.0", service))]
 
         variables = {
-            name: re.sub(r"[\w.-]+:\d{4}", own_address, value).replace("/data", self.volume(service))
+            name: re.sub(r"[\w.-]+:\d{4}", own_address, value)
+            .replace("/data", self.volume(service))
+            .replace("/artifacts", self.volume("artifacts"))
             for name, value in self._services[service]["environment"].items()
         }
         return variables | {"SYNOD_PROTOCOL_OPTIONS": ",".join(BUSY_MACHINE_OPTIONS)}

@@ -109,7 +109,7 @@ def _invoke(arguments: list[str]) -> Result:
         defaults["options"] = BUSY_MACHINE_OPTIONS
     for name in reversed(path):
         defaults = {name: defaults}
-    variables = {}
+    variables = {"SYNOD_ENDPOINTS": None} if "cluster" in path or path == ["use"] else {}
     if Cluster.exists(LOCAL_CLUSTER):  # a command with --folder finds it, and others assume ports 7001 to 7003
         finds_it = any("--folder" in parameter.opts for parameter in command.params)
         variables["SYNOD_ENDPOINTS"] = None if finds_it else ",".join(Cluster.open(LOCAL_CLUSTER).endpoints)

@@ -8,14 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.core import ParameterSource
 
 from replica.extras import MissingExtra, extra
 from replica.text.output import printable
 from synod.cli.connection import open_store
 from synod.cli.datasets.numbered_copies import companion_of, save_copy
 from synod.cli.exit_status import exit_on_error
-from synod.cli.local_store import default_cluster_runs, with_local_default
+from synod.cli.local_store import with_local_default
 from synod.cli.md.common import check_team
 
 if TYPE_CHECKING:
@@ -30,29 +29,13 @@ record_option = click.option(
 
 @contextmanager
 def open_metadata(connection: dict[str, Any], *, as_json: bool, create: bool = False) -> Iterator[Metadata]:
-    """Open the store, and turn its errors into an exit status.
-
-    Without endpoints, a cluster or a local store, ``create`` starts the local store. Otherwise the command fails at
-    once, unless it was given a time to wait for a cluster.
-    """
+    """Open the store, and turn its errors into an exit status. For ``create``, see `with_local_default`."""
     connection = dict(connection)
     prefix = connection.pop("prefix")
     with exit_on_error(as_json=as_json):
-        from replica.client import Unavailable
         from synod.metadata import Metadata
-        from synod.metadata.tracking.settings import local_store
 
-        source = click.get_current_context().get_parameter_source
-        waits = source("timeout_s") is not ParameterSource.DEFAULT
-        is_fresh = source("endpoints") is ParameterSource.DEFAULT and not local_store().is_dir()
-        if is_fresh and not create and not waits and not default_cluster_runs():
-            error = Unavailable(f"no replica listens at {connection['endpoints']}, and there is no local store")
-            error.advice = "publish a version first, or give --endpoints"
-            raise error
-        chosen = with_local_default(connection, create=create)
-        if is_fresh and chosen is not connection and not as_json:
-            click.echo(f"Starting the local store in {click.format_filename(local_store())}", err=True)
-        with open_store(**chosen) as store:
+        with open_store(**with_local_default(connection, create=create)) as store:
             check_team(store, prefix)
             yield Metadata(store, prefix=prefix)
 

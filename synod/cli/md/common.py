@@ -37,11 +37,11 @@ store_options = combine_options(connection_options, prefix_options)
 
 
 @contextmanager
-def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connection: Any) -> Iterator[Metadata]:
-    """Open the metadata store, turning errors into exit statuses. For ``strict``, see `with_local_default`."""
+def open_metadata(*, prefix: str, as_json: bool, **connection: Any) -> Iterator[Metadata]:
+    """Open the metadata store, turning errors into exit statuses."""
     with (
         exit_on_error(as_json=as_json, special=extra_exit_statuses()),
-        open_store(**with_local_default(connection, strict=strict)) as store,
+        open_store(**with_local_default(connection)) as store,
     ):
         from synod.metadata import Metadata
 

@@ -50,11 +50,11 @@ plan_options = combine_options(
 )
 
 
-def target_connection(connection: dict[str, Any], *, dry_run: bool, create: bool = False) -> dict[str, Any]:
+def target_connection(connection: dict[str, Any], *, dry_run: bool) -> dict[str, Any]:
     """Return how to connect to the target store. For a dry run, an empty one stands in for a new local store."""
     from synod.metadata.tracking.settings import local_store
 
-    connection = with_local_default(connection, create=create, strict=True)
+    connection = with_local_default(connection, create=True)
     url = connection["endpoints"]
     is_new = url.startswith("local:") and not (local_store(url) / "data").is_dir()
     return connection | {"endpoints": "memory:"} if dry_run and is_new else connection
@@ -131,7 +131,7 @@ def export_command(
         async for record in export(metadata, selected, filter, at=at, traces=traces, on_problem=warn):
             yield record
 
-    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         check_team(store, prefix)
         check_source(Metadata(store, prefix=prefix), "exported")
         try:

@@ -92,7 +92,7 @@ def relocate(*, old: str, new: str, dry_run: bool, force: bool, as_json: bool, *
     Move or copy the files first. An artifact whose files are not at NEW keeps its address. `synod md check --files`
     prints the locations in which files are missing.
     """
-    with _file_access(), open_metadata(as_json=as_json, strict=True, **connection) as metadata:
+    with _file_access(), open_metadata(as_json=as_json, **connection) as metadata:
         report = metadata.relocate(old, new, dry_run=dry_run, force=force)
     line = f"{counted(report.relocated, 'object')} {'would be ' if dry_run else ''}relocated"
     if not report.relocated and not report.problems:
@@ -129,7 +129,7 @@ def backup(
 
     with (
         _file_access(artifacts),
-        open_metadata(as_json=as_json, strict=True, **connection) as metadata,
+        open_metadata(as_json=as_json, **connection) as metadata,
         progress_bar("backing up") as progress,
     ):
         check_source(metadata, "backed up")
@@ -198,7 +198,7 @@ def restore(
             return
         with (
             metadata_backup(source, snapshot, from_prefix or prefix) as (repository, name),  # before a store exists
-            open_store(**target_connection(connection, dry_run=dry_run, create=True)) as store,
+            open_store(**target_connection(connection, dry_run=dry_run)) as store,
             progress_bar("restoring") as progress,
         ):
             check_team(store, prefix)
@@ -237,7 +237,7 @@ def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
         if not as_json and (batches == 1 or batches % 100 == 0):
             click.echo(f"converting {step}: batch {batches}", err=True)
 
-    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         report = metadata.upgrade(dry_run=dry_run, progress=progress)
     if report.before == report.layout and not report.steps:
         line = f"the store has layout {report.layout}, the newest"

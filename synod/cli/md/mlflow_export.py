@@ -52,7 +52,7 @@ def export_to_server(
             from synod.metadata.mlflow.exporter.job import ExportStopped, export_to_mlflow
     except MissingExtra as error:
         fail(str(error), FAILED)
-    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         check_source(metadata, "exported")
         _withhold_synod_credentials(metadata, url)
         try:

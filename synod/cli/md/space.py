@@ -116,7 +116,7 @@ def delete(
         "refuse": options.pop("refuse"),
         "remove_files": not options.pop("keep_files"),
     }
-    with open_metadata(as_json=as_json, strict=True, **options) as metadata:
+    with open_metadata(as_json=as_json, **options) as metadata:
         if source is None:
             target = _lookup_target(metadata, ref or "")
             report = metadata.delete(target, dry_run=dry_run, **scope)
@@ -151,7 +151,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
         policy = None if keep_files else await default_policy(backend.db, None)
         return (await purge_artifact(backend, target, policy))[1]
 
-    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         target = require_unique(metadata, ref, metadata.lookup(ref))
         report = metadata.store.call(run)
     _print_report(report, as_json=as_json)
@@ -174,7 +174,7 @@ def prune(*, run: str, keep: int, keep_best: Any, as_json: bool, **connection: A
     Each attempt also keeps the last N of its checkpoints that a resume has cut off.
     """
     arguments = {name: connection.pop(name) for name in ("pattern", "purge_cut_off", "dry_run")}
-    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         target = _lookup_target(metadata, run, prefer_run=True)
         report = metadata.prune(target, keep, keep_best=dict(keep_best), **arguments)
     _print_report(report, as_json=as_json)
@@ -214,7 +214,7 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
             "--all excludes --prefix, --team, --legacy, --adopt and --withdraw, which concern one store"
         )
     with (
-        open_metadata(as_json=as_json, strict=True, **options) as metadata,
+        open_metadata(as_json=as_json, **options) as metadata,
         progress_reporter(progress, quiet=as_json) as reporter,
     ):
         if all_stores:

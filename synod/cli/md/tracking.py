@@ -71,7 +71,7 @@ def sync(
             if run.status not in {"running", "unknown"}:
                 run.discard()
     elif not only_list:
-        targets: dict[tuple[str, str], list[SpooledRun]] = {}
+        targets: dict[tuple[str, str, str], list[SpooledRun]] = {}
         for run in runs:
             if run.status == "running" and not run.id:  # a run that has reached its store uploads for itself
                 note = "skipped, because its process is still running. Sync an offline run after its end"
@@ -80,9 +80,9 @@ def sync(
                 url = connection["endpoints"] if named else run.header.url
                 if not named and url.startswith(LOCAL_URL) and not local_store(url).is_dir():
                     url = LOCAL_URL  # recorded offline on another machine
-                targets.setdefault((url, run.header.prefix), []).append(run)
-        for (url, prefix), some in targets.items():
-            _upload(some, prefix, connection | {"endpoints": url}, independent=independent)
+                targets.setdefault((url, "" if named else run.header.cluster, run.header.prefix), []).append(run)
+        for (url, cluster, prefix), some in targets.items():
+            _upload(some, prefix, connection | {"endpoints": url, "cluster": cluster}, independent=independent)
     if not only_list:
         clean_spools(directories, assume_dead=assume_dead)
     _report(runs, as_json=as_json)

@@ -36,7 +36,7 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
         if not sign:
             raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; use --remove to remove one")
         given[name] = text
-    with open_metadata(as_json=as_json, strict=bool(remove), **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_ref(metadata, ref)
         if given:
             metadata.tag(ref if ref == found.label else found, given)  # a label may be shared
@@ -79,7 +79,7 @@ def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as
         raise click.UsageError("--remove takes the NAME of an alias, and no REF")
     if at is not None and (remove or ref is not None):
         raise click.UsageError("--at reads a past revision, and cannot be combined with a change")
-    with open_metadata(as_json=as_json, strict=remove, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         if remove or ref is not None:
             assert name is not None
             metadata.alias(name, ref)

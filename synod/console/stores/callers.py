@@ -167,6 +167,7 @@ class CallerPool:
         settings = self._settings
         return self._connect(
             settings.endpoints,
+            cluster=settings.cluster,
             timeout_s=timeout_s,
             tls_authority=settings.tls_authority,
             tls_certificate=settings.tls_certificate,

@@ -14,6 +14,7 @@ from replica.access.passwords import environment_token
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
+from replica.client.store_choice import select_url, with_choice
 from synod.metadata.api.logged_run import Connection, LoggedRun, read_logs
 from synod.metadata.api.run_names import find_files
 from synod.metadata.assets.promotions import PROMOTIONS_MAX
@@ -59,7 +60,7 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
 
     Args:
         url: ``host:port,host:port``, of which one is enough; ``memory:`` or ``file:PATH`` for a replica inside this
-            process. By default ``SYNOD_ENDPOINTS``, or else the local store.
+            process. By default ``SYNOD_ENDPOINTS``, or else the cluster of ``synod use``, or else the local store.
         **options: fields of `replica.client.Options`, such as ``timeout_s``. ``SYNOD_TOKEN``, ``SYNOD_USER``,
             ``SYNOD_PASSWORD`` and ``SYNOD_TLS_*`` apply as they do for the command line.
 
@@ -71,7 +72,8 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
         ...     store.put("message", "hello").revision
         1
     """
-    url, settings = _url(url), make_options(_options(options))
+    url = _url(url)
+    settings = make_options(_options(url, options))
     if scheme_of(str(url)) == "file":
         return FILE_STORES.connect(url, settings)
     return Store(url, settings)
@@ -89,38 +91,42 @@ def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> As
         >>> asyncio.run(main())
         2
     """
-    return AsyncStore(_url(url), make_options(_options(options)))
+    url = _url(url)
+    return AsyncStore(url, make_options(_options(url, options)))
 
 
 def environment_connection() -> tuple[str, OptionFields]:
     """Return the URL and the options that `connect` uses when it is given none."""
-    return _url(None), _options({})
+    url = _url(None)
+    return url, _options(url, {})
 
 
 def _url(url: str | None) -> str:
-    found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
+    found = url if url is not None else select_url(LOCAL_URL)
     # Use an absolute path, so that workers and `synod md sync` find the same store from another environment.
     return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
 
 
-def _options(given: OptionFields) -> OptionFields:
+def _options(url: str, given: OptionFields, *, connects: bool = True) -> OptionFields:
     get = os.environ.get
-    return {
+    options: OptionFields = {
         "token": "" if given.get("user") else environment_token(),
         "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
         "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
         "tls_key": get("SYNOD_TLS_KEY", ""),
         **given,
     }
+    return with_choice(url, options, connects=connects)
 
 
-def _own_options() -> Options:
+def _own_options(url: str, *, connects: bool = True) -> Options:
     """Return the options of the connections that these functions share."""
-    return make_options(_options({"drain_s": 0.0}))
+    return make_options(_options(url, {"drain_s": 0.0}, connects=connects))
 
 
 def _with_connection(endpoints: str | None, work: Callable[[Store], R]) -> R:
-    return CONNECTIONS.call(_url(endpoints), _own_options(), work)
+    url = _url(endpoints)
+    return CONNECTIONS.call(url, _own_options(url), work)
 
 
 def start_run(
@@ -231,7 +237,8 @@ def start_run(
         properties=provenance(),
         fork=None if fork_from is None else _describe_fork(fork_from, step or 0),
     )
-    options = _own_options()
+    url = _url(endpoints)
+    options = _own_options(url, connects=not (offline or disabled))
     settings = {"offline": offline, "disabled": disabled, "location": location, "storage_options": storage_options}
     spec = RunSpec(
         begin=begin,
@@ -246,7 +253,7 @@ def start_run(
         deferrable=resume is None,
         attempt=own_attempt,
     )
-    run = CONNECTIONS.acquire(_url(endpoints), options, lambda store: _start_on(store, prefix, spec))
+    run = CONNECTIONS.acquire(url, options, lambda store: _start_on(store, prefix, spec))
     if isinstance(role := run._started._role, Participant):
         role.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
     elif not disabled:
@@ -430,7 +437,8 @@ def get_run(
         {'lr': 0.01}
     """
     run, endpoints, prefix = _locate(run, endpoints, prefix)
-    connection = Connection(_url(endpoints), _own_options(), select_prefix(prefix))
+    url = _url(endpoints)
+    connection = Connection(url, _own_options(url), select_prefix(prefix))
     return LoggedRun(connection, run, experiment, storage_options)
 
 
@@ -614,7 +622,7 @@ def watch_promotions(
     @contextmanager
     def open_watch() -> Iterator[SyncChanges[Promotion]]:
         url = _url(endpoints)
-        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
+        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, _own_options(url)) as store:
             yield Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce)
 
     return PromotionStream(open_watch)

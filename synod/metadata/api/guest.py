@@ -48,6 +48,7 @@ def join_as_guest(metadata: Metadata, execution: Execution, config: RunConfig, s
         header = Header(
             key=uuid.uuid4().hex,
             url=metadata.store.url,
+            cluster=metadata.store.options.cluster,
             prefix=backend.keys.prefix.decode(),
             actor=backend.db.actor,
             guest_of=attempts[-1].key if attempts else "",

@@ -71,7 +71,11 @@ class RunStarter:
         await self._identify_runs()
         backend, spec, attempt = self._backend, self._spec, self._spec.attempt
         header = Header(
-            key=uuid.uuid4().hex, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
+            key=uuid.uuid4().hex,
+            url=backend.db.store.url,
+            prefix=backend.keys.prefix.decode(),
+            actor=backend.db.actor,
+            cluster=backend.db.store.options.cluster,
         )
         if attempt is not None:
             header = replace(header, attempt=attempt, format=ATTEMPT_FORMAT)

@@ -120,7 +120,7 @@ REASONS = {
         auth strict-leases, compact, delete, drain, leader move, leader prefer, lease grant, lease revoke, md cancel,
         put, retention off, retention on, role add, role delete, role grant-permission, role revoke-permission, txn,
         user add, user block, user delete, user grant-role, user passwd, user restore-role, user revoke-role,
-        user unblock
+        use, user unblock
     """,
     "Its few writes are independent, and each sets a value that a repeat sets again.": """
         cluster heal, cluster kill, cluster partition, cluster pause, cluster resume, cluster stop, md root,

@@ -1,13 +1,16 @@
 """The operator's tutorial, the guides under "Operate" and the README's cluster print what they show."""
 
 import asyncio
+import doctest
 import json
 import os
+import re
 import shutil
 import subprocess
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
+import httpx
 import pytest
 import yaml
 
@@ -101,10 +104,22 @@ async def test_the_operator_survives_a_kill_a_replacement_and_a_restore(reader):
 
 @pytest.mark.heavy
 @pytest.mark.manual("../README.md")
-async def test_the_readme_kills_a_replica_of_compose(reader, tmp_path):
-    reader.remaining = [example for example in reader.remaining if "docker compose" in example.command]
-    with closing(ComposeProcesses(reader, tmp_path)):
+async def test_the_readme_kills_a_replica_of_compose_and_tracks_its_training_there(reader, tmp_path, monkeypatch):
+    monkeypatch.delenv("SYNOD_ENDPOINTS")
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    reader.programs[".venv/bin/synod"] = reader.synod
+    (session,) = re.findall(r"```pycon\n(.*?)```", (PROJECT / "README.md").read_text(), re.DOTALL)
+    training, report = doctest.DocTestParser().get_doctest(session, {}, "README.md", None, 0), []
+
+    def train(console):
+        assert not doctest.DocTestRunner().run(training, out=report.append, clear_globs=False).failed, report
+        assert training.globs["run"].url.startswith(console)
+        assert "mnist" in httpx.get(training.globs["run"].url, trust_env=False, timeout=TIMEOUT_S).text
+
+    with closing(ComposeProcesses(reader, tmp_path)) as compose:
+        reader.names["127.0.0.1:7001"] = compose.published("replica-1")
         await reader.follow()
+        await asyncio.to_thread(train, compose.start_console())
 
 
 @pytest.mark.heavy

@@ -32,7 +32,6 @@ ITEM = KeyValue(b"key", b"value", 1, 1, 1)
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
-    monkeypatch.setattr("synod.cli.local_store._is_listening", lambda _endpoints: False)
     write_backup(Path("backup"), BackupHeader(1, "c", 1, leases=((5, 600_000),)), [ITEM])
     Path("1.toml").write_text('cluster = "c"\nreplica = 1\ndata = "lib/1"\nmembers = [{replica = 1, peer = "h:1"}]\n')
 
@@ -69,7 +68,7 @@ def test_an_etcd_snapshot_is_referred_to_migrate(command):
         ("backup new --endpoints file:typo", 1, "not a data directory"),
         ("defrag --endpoints local:typo", 1, "no store"),
         ("backup - --keep 1", 2, "excludes"),
-        ("restore 1.toml --replace", 1, "nothing was restored"),
+        ("restore 1.toml --replace --endpoints local:", 1, "nothing was restored"),
     ],
 )
 def test_a_mistake_changes_nothing(command, status, message):
@@ -77,15 +76,9 @@ def test_a_mistake_changes_nothing(command, status, message):
     assert sorted(path.name for path in Path().iterdir()) == ["1.toml", "backup"]
 
 
-def test_the_local_store_is_not_mistaken_for_a_cluster(monkeypatch):
-    assert "a stopped cluster, such as one of Compose, is not restored" in synod("restore backup").stderr
-    assert "Compose" not in synod("restore backup --replace --endpoints local:").stderr
+def test_the_local_store_is_not_restored_unasked():
+    synod("restore backup --endpoints local:")
     before = sorted(Path("home").rglob("*"))
-    with monkeypatch.context() as patch:
-        patch.setattr("synod.cli.local_store._is_listening", lambda _endpoints: True)
-        assert "--endpoints local:" in synod("restore backup --replace", 2).stderr
-    monkeypatch.setenv("SYNOD_CLUSTER", "stopped")
-    Cluster.create(Path("stopped"), replicas=1, base_port=0)
     assert "--endpoints local:" in synod("restore backup --replace", 2).stderr
     assert sorted(Path("home").rglob("*")) == before
 
@@ -218,9 +211,9 @@ def test_the_local_store_is_backed_up_defragmented_and_restored():
             store.put("key", "kept")
             synod("backup local.backup --timeout 60 --endpoints local:")
             store.put("key", "lost")
-        assert "MiB freed" in synod("defrag").stdout
-        assert "--replace" in synod("restore local.backup", 1).stderr
-        synod("restore local.backup --replace")
+        assert "MiB freed" in synod("defrag --endpoints local:").stdout
+        assert "--replace" in synod("restore local.backup --endpoints local:", 1).stderr
+        synod("restore local.backup --replace --endpoints local:")
         with connect("local:", timeout_s=60) as store:
             assert store.get("key").value == b"kept"
             assert store.status(timeout_s=60)[0].cluster.startswith("embedded+")

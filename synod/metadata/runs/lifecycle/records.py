@@ -154,6 +154,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """When the run last moved to a restored store. Its earlier records may name objects and files that are lost."""
     guest_of: str = ""
     """In a guest: the key of the run's last attempt when it joined, among whose files its own are placed."""
+    cluster: str = ""
+    """The id of the cluster that was chosen at ``url``, if one was. No other that listens there later gets the run."""
 
     @property
     def ref(self) -> int | str:

@@ -140,7 +140,7 @@ def test_every_tool_takes_a_version_and_records_its_result_on_it(run, tmp_path):
 def test_without_any_store_publishing_starts_the_local_one_and_reading_fails_at_once(tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
     monkeypatch.delenv("SYNOD_ENDPOINTS", raising=False)
-    monkeypatch.setattr(local_store, "_is_listening", lambda _: False)
+    monkeypatch.setattr(local_store, "_find_listener", lambda: "")
     opened = []
     monkeypatch.setattr(stores, "open_store", lambda endpoints, **_: opened.append(endpoints) or connect("memory:"))
     (tmp_path / "t.csv").write_text("a,b\n1,2\n")
@@ -151,14 +151,14 @@ def test_without_any_store_publishing_starts_the_local_one_and_reading_fails_at_
     assert opened == ["local:"]
 
 
-def test_a_command_that_opens_the_store_twice_names_the_cluster_once(published, tmp_path, monkeypatch):
+def test_a_command_that_opens_the_store_twice_names_the_unchosen_cluster_once(published, tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     monkeypatch.delenv("SYNOD_ENDPOINTS", raising=False)
-    monkeypatch.setattr(local_store, "_is_listening", lambda _: True)
+    monkeypatch.setattr(local_store, "_find_listener", lambda: "127.0.0.1:7001")
     monkeypatch.setattr(stores, "open_store", lambda **_: connect(f"file:{tmp_path / 'store'}"))
     for _ in range(2):
         result = CliRunner().invoke(main, ["data", "check", "people@1.0.0"])
-        assert (result.exit_code, result.stderr.count("Using the cluster")) == (0, 1)
+        assert (result.exit_code, result.stderr.count("`synod use 127.0.0.1:7001`")) == (0, 1)
 
 
 def test_no_output_replaces_a_file_of_the_version(run, published, tmp_path):
