@@ -182,14 +182,24 @@ def list_users(cluster: Auth) -> Report:
 def block(cluster: Auth, person: str) -> Report:
     """End the tokens and sessions of a person of single sign-on, and refuse further sign-ins.
 
-    PERSON is a user's name or an e-mail address. Every user with the same verified address is blocked too.
+    PERSON is a user's name or an e-mail address. Every user with the same verified address is blocked too. If no
+    user has the address and some have no verified one, the exit status is 1, since the person's tokens may still work.
     """
     from synod.cli.roster import Roster, describe_person, describe_restriction, warn
+    from synod.filestore.listing import abbreviate
 
     cluster.block(person)
     roster = Roster(cluster)
     found = roster.find(person)
     if not any(each.person.subject for each in found):
+        unknown = [
+            name for name, each in roster.people.items() if not each.address and roster.state_of(name) != "blocked"
+        ]
+        if unknown:
+            raise click.ClickException(
+                f"{found[0].person.address} can no longer sign in, but no token or session has ended. The provider has "
+                f"verified no address for {abbreviate(unknown, 20)}: if the person is one of them, block that name too"
+            )
         warn(f"no user has the address {found[0].person.address}, so no token has ended: see `synod user list`")
     if not any(each.person.address for each in found):
         warn(f"{person} has no verified address, so the block does not cover another account at the provider")

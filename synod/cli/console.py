@@ -43,6 +43,7 @@ PORT: Final = 8400
     metavar="NAME",
     help="Another host name that browsers may use; repeatable.",
 )
+@click.option("--allow-other-users", is_flag=True, help="Serve the local store to others than its owner too.")
 @click.option("--base-path", default="", metavar="PATH", help="Serve under this URL path, such as /synod.")
 @click.option("--certificate", default="", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--key", default="", metavar="FILE", help="The key of that certificate (PEM).")
@@ -77,6 +78,7 @@ PORT: Final = 8400
               help="Encrypt the URLs and secrets of webhooks with this secret key.")  # fmt: skip
 @click.option("--webhook-token-file", default="", metavar="FILE",
               help="The token for delivering webhooks, if the cluster requires one.")  # fmt: skip
+@click.option("--webhook-ca-file", default="", metavar="FILE", help="The private CA (PEM) of their receivers.")
 @click.option("--metrics-listen", default="", metavar="HOST:PORT", help="Serve Prometheus metrics there, over HTTP.")
 @click.option("--access-log", is_flag=True, help="Log each request to standard error, as a line of JSON.")
 @click.option("--no-warm-up", is_flag=True, help="Fill the search index only as searches need it.")
@@ -100,6 +102,7 @@ def console(
     host: str,
     port: int,
     allowed_hosts: tuple[str, ...],
+    allow_other_users: bool,
     base_path: str,
     certificate: str,
     key: str,
@@ -117,6 +120,7 @@ def console(
     webhook_hosts: tuple[str, ...],
     webhook_key_file: str,
     webhook_token_file: str,
+    webhook_ca_file: str,
     metrics_listen: str,
     access_log: bool,
     no_warm_up: bool,
@@ -182,6 +186,8 @@ def console(
         webhook_hosts=webhook_hosts,
         webhook_key_file=webhook_key_file,
         webhook_token_file=webhook_token_file,
+        webhook_ca_file=webhook_ca_file,
+        allow_other_users=allow_other_users,
         access_log=access_log,
         warm_up=not no_warm_up,
         metrics_listen=metrics_listen,

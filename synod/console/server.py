@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -17,6 +18,7 @@ from prometheus_client import start_http_server
 from replica.client.errors import InvalidArgument
 from replica.text.addresses import join_address, split_address
 from synod.console.app import create_app
+from synod.console.auth.owner_only import OwnerOnlyProtocol
 from synod.console.monitoring.metrics import ConsoleMetrics
 from synod.console.monitoring.readiness import Readiness
 from synod.console.settings import Settings, is_loopback
@@ -40,6 +42,12 @@ def serve(
             f"serving plain HTTP on {settings.host} would expose visitors' tokens: give --certificate and --key, "
             "or --plain behind a proxy that adds HTTPS"
         )
+    is_private = settings.endpoints.startswith("local:") and not settings.allow_other_users
+    if is_private and not is_loopback(settings.host):
+        raise StartupError(
+            f"the local store has no sign-in, so all who reach {settings.host} could read and change it: "
+            "pass --allow-other-users if that is intended"
+        )
     with ExitStack() as stack:
         try:
             listener = stack.enter_context(_listen(settings.host, settings.port))
@@ -51,7 +59,7 @@ def serve(
             raise StartupError(str(error)) from None
         config = uvicorn.Config(
             app,
-            http=CoalescingProtocol,
+            http=OwnerOnlyProtocol if is_private and sys.platform == "linux" else CoalescingProtocol,
             log_level="warning",
             access_log=False,
             server_header=False,

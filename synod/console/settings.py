@@ -84,6 +84,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that encrypt the URLs and secrets of webhooks, one on each line."""
     webhook_token_file: str = ""
     """The token with which the console reads events and records deliveries, if the cluster requires one."""
+    webhook_ca_file: str = ""
+    """A CA that webhooks trust besides the system's. Nothing else does."""
+    allow_other_users: bool = False
+    """Serve the local store to others than its owner too."""
 
     @property
     def public_origin(self) -> str:

@@ -70,7 +70,15 @@ def read_name(claims: Claims, claim: str) -> str:
 
 def read_address(claims: Claims) -> str:
     """Return the verified e-mail address in lowercase, or an empty string."""
-    address = _verified_claim(claims, "email")
+    return _to_address(_verified_claim(claims, "email"))
+
+
+def read_unverified_address(claims: Claims) -> str:
+    """Like `read_address`, for one that the provider marks as unverified. It may deny rights, but never give any."""
+    return "" if read_address(claims) else _to_address(claims.get("email"))
+
+
+def _to_address(address: object) -> str:
     if isinstance(address, str) and "@" in address and address.isprintable():
         return address.lower()[:ADDRESS_CHARACTERS_MAX]
     return ""

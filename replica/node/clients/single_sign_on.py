@@ -23,7 +23,7 @@ from replica.client.errors import (
 from replica.kv import operations as kv
 from replica.kv.auth.external_users import find_user, signing_in
 from replica.kv.auth.people import restriction_of
-from replica.kv.auth.records import SYSTEM_PRINCIPAL
+from replica.kv.auth.records import SYSTEM_PRINCIPAL, Person
 from replica.kv.auth.state import AuthState
 from replica.kv.batches import MalformedOperation, check_operation
 from replica.kv.features import LEVEL_5, LEVEL_6
@@ -34,7 +34,15 @@ from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
 from .access_control import AccessControl
-from .oidc_claims import Claims, UserinfoDenied, merge_userinfo, read_address, read_groups, read_name
+from .oidc_claims import (
+    Claims,
+    UserinfoDenied,
+    merge_userinfo,
+    read_address,
+    read_groups,
+    read_name,
+    read_unverified_address,
+)
 
 T = TypeVar("T")
 
@@ -111,8 +119,18 @@ class SingleSignOn:
                 claims, searched = merge_userinfo(claims, userinfo), "the ID token or in userinfo"
         groups = read_groups(claims, config.groups_claim, config.groups_field)
         await self._access.try_catch_up()  # a team may be new
-        operation = self._to_operation(request, claims, groups, from_userinfo=userinfo is not None)
+        # The state knows only verified addresses, so the restrictions of an unverified one are applied here.
+        claimed = restriction_of(
+            Person("", address=read_unverified_address(claims)), self._state.restrictions.records()
+        )
+        if claimed.blocked:
+            groups = []  # a sign-in without roles ends the user's tokens
+        operation = self._to_operation(
+            request, claims, groups, claimed.removed_roles, from_userinfo=userinfo is not None
+        )
         await self._commit(operation)
+        if claimed.blocked:
+            raise PermissionDenied("an administrator has blocked this person")
         if request.digest not in self._state.logins:
             missing_claim = f"the provider sent no claim {config.groups_claim!r} in {searched}"
             raise PermissionDenied(self._explain_refusal(operation, missing_claim if groups is None else ""))
@@ -143,7 +161,13 @@ class SingleSignOn:
             answer.exception()  # its caller may be gone
 
     def _to_operation(
-        self, request: wire.LoginOidcRequest, claims: Claims, groups: list[str] | None, *, from_userinfo: bool
+        self,
+        request: wire.LoginOidcRequest,
+        claims: Claims,
+        groups: list[str] | None,
+        removed_roles: tuple[str, ...],
+        *,
+        from_userinfo: bool,
     ) -> kv.AddExternalLogin | kv.WithProfile:
         config, now = self._config, time.time()
         sign_in = kv.AddExternalLogin(
@@ -152,7 +176,7 @@ class SingleSignOn:
             issuer=config.issuer,
             subject=claims["sub"],
             name=read_name(claims, config.name_claim),
-            roles=self._roles_of(groups or []),
+            roles=tuple(role for role in self._roles_of(groups or []) if role not in removed_roles),
             roles_expire_at=now + config.roles_ttl_s,
             token_id=hash_token(request.id_token.rpartition(".")[0])[:16],  # a signature has several valid forms
             issued_at=float(claims["iat"]),

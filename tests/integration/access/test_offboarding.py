@@ -173,8 +173,20 @@ async def test_commands_name_the_namesakes_that_they_leave(site, provider, monke
     assert blocked.stdout == f"blocked {ADA}~2 (1 at {provider.issuer}; ada@example.org)\n"
     assert f"{ADA} may be the same person, and is not blocked" in blocked.stderr
     assert await access_of(site, token) == "invalid"
-    assert "no user has the address" in (await site.synod("user block typo@example.org")).stderr
+    assert f"verified no address for {ADA}" in (await site.synod("user block typo@example.org", 1)).stderr
     assert "local user" in (await site.synod("user block ada", 5)).stderr
+
+
+async def test_a_block_by_address_refuses_a_person_whose_provider_marks_it_unverified(site, provider):
+    assert "no user has the address" in (await site.synod("user block typo@example.org")).stderr
+    provider.set_user("2", email="Jo@example.org", email_verified=False, groups=["leads"], preferred_username="jdoe")
+    assert not await site.sign_in(site.browser, "2")
+    token = await site.new_token(site.browser)
+    assert "sso:jdoe" in (await site.synod("user block jo@example.org", 1)).stderr
+    assert "blocked" in await site.sign_in(site.browser, "2")
+    assert await access_of(site, token) == "invalid"
+    await site.synod("user unblock jo@example.org")
+    assert not await site.sign_in(site.browser, "2")
 
 
 async def test_a_block_names_the_local_user_that_it_leaves_and_a_deletion_says_how_to_block(site, provider):

@@ -42,7 +42,7 @@ class Dispatcher:
 
     def __init__(self, settings: Settings, connect: Callable[[str], AsyncStore], artifacts: str) -> None:
         self._settings, self._connect, self._artifacts = settings, connect, artifacts
-        self.targets, self.sender = Targets(settings), Sender()
+        self.targets, self.sender = Targets(settings), Sender(settings.webhook_ca_file)
         self.outcomes = Counter(delivered=0, retried=0, given_up=0)
         self.problems: set[str] = set()
         """What kept this console from sending at the last scan."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import httpx
 
 from synod.console.mlflow.webhooks.targets import Target
+from synod.console.web.certificates import read_certificates
 from synod.metadata.mlflow.api.models.events import Event
 
 TIMEOUT_S: Final = 30.0
@@ -46,9 +47,16 @@ class Answer(NamedTuple):
 class Sender:
     """Gives each attempt a connection of its own, so that no receiver can use up those of the others."""
 
+    def __init__(self, ca_file: str = "") -> None:
+        """Trust a CA besides the system's. Raises `InvalidArgument` if it cannot be read."""
+        self._authority = read_certificates(ca_file)
+
     @cached_property
     def _tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context()
+        context = ssl.create_default_context()
+        if self._authority:
+            context.load_verify_locations(cadata=self._authority)
+        return context
 
     async def send(self, target: Target, delivery_id: str, event: Event, time_ms: int) -> Answer:
         """Make one attempt."""
