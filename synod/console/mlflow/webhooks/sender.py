@@ -49,13 +49,13 @@ class Sender:
 
     def __init__(self, ca_file: str = "") -> None:
         """Trust a CA besides the system's. Raises `InvalidArgument` if it cannot be read."""
-        self._authority = read_certificates(ca_file)
+        self._authorities = b"".join(read_certificates(ca_file)).decode("ascii", "replace")
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
         context = ssl.create_default_context()
-        if self._authority:
-            context.load_verify_locations(cadata=self._authority)
+        if self._authorities:
+            context.load_verify_locations(cadata=self._authorities)
         return context
 
     async def send(self, target: Target, delivery_id: str, event: Event, time_ms: int) -> Answer:
