@@ -180,8 +180,7 @@ async def test_commands_name_the_namesakes_that_they_leave(site, provider, monke
 async def test_a_block_by_address_refuses_a_person_whose_provider_marks_it_unverified(site, provider):
     assert "no user has the address" in (await site.synod("user block typo@example.org")).stderr
     provider.set_user("2", email="Jo@example.org", email_verified=False, groups=["leads"], preferred_username="jdoe")
-    assert not await site.sign_in(site.browser, "2")
-    token = await site.new_token(site.browser)
+    token = await site.new_token(site.browser, "2")
     assert "sso:jdoe" in (await site.synod("user block jo@example.org", 1)).stderr
     assert "blocked" in await site.sign_in(site.browser, "2")
     assert await access_of(site, token) == "invalid"
