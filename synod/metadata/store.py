@@ -43,6 +43,7 @@ from synod.metadata.query.pages import PageScanner
 from synod.metadata.query.run_table import RunTableReader
 from synod.metadata.runs.attempts.reader import AttemptReader
 from synod.metadata.runs.lifecycle.stored_runs import StoredRuns
+from synod.metadata.runs.scores.scored_calls import scored
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.audit import AuditLog
 from synod.metadata.storage.database import PREFIX, Database
@@ -122,38 +123,38 @@ class AsyncMetadata:
     put_output = delegate("_puts", _Puts.put_output, refs=["execution", "artifact"])
     attribute = delegate("_puts", _Puts.attribute, refs=["artifact", "context"])
     associate = delegate("_puts", _Puts.associate, refs=["execution", "context"])
-    update = delegate("backend.writer", ObjectWriter.update, refs=["ref"], destructive=True)
+    update = scored(delegate("backend.writer", ObjectWriter.update, refs=["ref"], destructive=True))
     add_parent = delegate("backend.writer", ObjectWriter.add_parent, refs=["context", "parent"])
-    get = delegate("backend.reader", ObjectReader.get, refs=["ref"])
-    by_name = delegate("backend.reader", ObjectReader.by_name)
-    by_external_id = delegate("backend.reader", ObjectReader.by_external_id)
+    get = scored(delegate("backend.reader", ObjectReader.get, refs=["ref"]))
+    by_name = scored(delegate("backend.reader", ObjectReader.by_name))
+    by_external_id = scored(delegate("backend.reader", ObjectReader.by_external_id))
     edges = delegate("backend.reader", ObjectReader.edges, refs=["ref"])
     contexts_of = delegate("backend.reader", ObjectReader.contexts_of, refs=["ref"])
     parents_of = delegate("backend.reader", ObjectReader.parents_of, refs=["context"])
     children_of = delegate("backend.reader", ObjectReader.children_of, refs=["context"])
-    members_of = delegate("backend.reader", ObjectReader.members_of, refs=["context"])
+    members_of = scored(delegate("backend.reader", ObjectReader.members_of, refs=["context"]))
     tags = delegate("backend.tags", TagStore.tags, refs=["ref"])
 
     # Versions and aliases
     draft = delegate("_contents", ContentStore.draft, ref_lists=["of"])
     publish = delegate("backend.assets", AssetStore.publish, refs=["draft"])
     package = delegate("_contents", ContentStore.package, ref_lists=["of"])
-    archive = delegate("backend.assets", AssetStore.archive, refs=["ref"], destructive=True)
-    unarchive = delegate("backend.assets", AssetStore.unarchive, refs=["ref"])
+    archive = scored(delegate("backend.assets", AssetStore.archive, refs=["ref"], destructive=True))
+    unarchive = scored(delegate("backend.assets", AssetStore.unarchive, refs=["ref"]))
     alias = delegate("backend.aliases", AliasStore.alias)
     aliases = delegate("backend.aliases", AliasStore.aliases, refs=["ref"])
     freeze_versions = delegate("backend.protection", VersionProtection.freeze_versions)
     protect = delegate("backend.alias_protection", AliasProtection.protect)
     unprotect = delegate("backend.alias_protection", AliasProtection.unprotect)
     protection = delegate("backend.alias_protection", AliasProtection.protection)
-    set_stage = delegate("backend.models", ModelStore.set_stage, refs=["ref"])
+    set_stage = scored(delegate("backend.models", ModelStore.set_stage, refs=["ref"]))
     promotions = delegate("backend.promotions", PromotionStore.promotions)
     rollback = delegate("backend.promotions", PromotionStore.rollback)
-    resolve = delegate("backend.resolver", Resolver.resolve)
-    lookup = delegate("backend.resolver", Resolver.lookup)
+    resolve = scored(delegate("backend.resolver", Resolver.resolve))
+    lookup = scored(delegate("backend.resolver", Resolver.lookup))
     assets = delegate("backend.assets", AssetStore.assets)
     asset = delegate("backend.assets", AssetStore.asset)
-    versions = delegate("backend.assets", AssetStore.versions)
+    versions = scored(delegate("backend.assets", AssetStore.versions))
     model_versions = delegate("_version_metrics", VersionMetrics.model_versions, refs=["run"])
     drafts = delegate("backend.assets", AssetStore.drafts)
 
@@ -199,7 +200,7 @@ class AsyncMetadata:
     runs = delegate("_run_table", RunTableReader.runs)
     find_all = delegate("_finder", Finder.find_all)
     find_beside = delegate("_finder", Finder.find_with_related)
-    lineage = delegate("_lineage", LineageWalker.lineage, refs=["ref"])
+    lineage = scored(delegate("_lineage", LineageWalker.lineage, refs=["ref"]))
     impact = delegate("_impact", ImpactReader.impact, refs=["ref"])
     history = delegate("_changes", ChangeReader.history, refs=["ref"])
     diff = delegate("_changes", ChangeReader.diff)

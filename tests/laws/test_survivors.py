@@ -75,12 +75,12 @@ def cluster(tmp_path_factory):
 
 
 def train(world, name, **options):
-    """Log a run whose version has an earlier step, so that it reads its values from the run."""
+    """Log a run whose version gets its value after the save."""
     with world.on_host("host"), synod.start_run(name, params={"name": name}, **options, **world.address) as run:
-        for step in (1, 2):
-            run.log_metrics({"acc": len(name) / step}, step=step)
         run.log_artifact(name.encode(), "native")
         run.log_model(world.new_file(name.encode()), name, step=1, aliases="best")
+        for step in (1, 2):
+            run.log_metrics({"acc": len(name) / step}, step=step)
     return run
 
 
@@ -159,7 +159,7 @@ def read_model(world, name):
     uri = world.mlflow("GET model-versions/get-download-uri", name=name, version=number)["artifact_uri"]
     if uri.startswith("runs:/"):
         uri = resolve_in_run(world, *uri.split("/")[1:])
-    assert version.metrics, name
+    assert version.metrics or ("of-" in name and name.rpartition("of-")[2] not in WITH_LOGGED_MODEL), name
     return {
         "scores": (version.step, version.metrics, version.metric_origins, version.metric_datasets),
         "files": download(world, f"{name}@best"),

@@ -32,7 +32,7 @@ def trained_model(tmp_path_factory):
             for step in (1, 2):
                 run.log_metrics({"loss": 1 / step}, step=step)
                 Path("weights.txt").write_text(f"weights {step}")
-                run.log_model("weights.txt", name="classifier", aliases="production")
+                run.log_model("weights.txt", name="classifier", step=step, aliases="production")
         yield
         stop_local_replica(home / "store")
 

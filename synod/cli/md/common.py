@@ -87,27 +87,6 @@ def warn_of_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: in
         click.echo(printable(warning), err=True)
 
 
-def with_current_metrics(metadata: Metadata, found: Iterable[AnyObject], revision: int) -> list[AnyObject]:
-    """Return objects, with the step and metrics that `model_versions` gives to each model version among them.
-
-    A version's record has only the values that were known when it was saved.
-    """
-    from msgspec.structs import replace
-
-    from synod.metadata.model import MODEL_TYPE, PURGED, Artifact
-    from synod.metadata.runs.scores.version_metrics import VersionMetrics
-
-    objects = {each.id: each for each in found}
-    models = [each for each in objects.values() if isinstance(each, Artifact) and each.type == MODEL_TYPE]
-    if versions := [each for each in models if each.version and each.state != PURGED]:
-        for current in metadata.store.call(
-            lambda inner: VersionMetrics(metadata._inner(inner).backend).complete(versions, revision)
-        ):
-            fields = ("step", "metrics", "metric_origins", "metric_datasets")
-            objects[current.id] = replace(objects[current.id], **{name: getattr(current, name) for name in fields})
-    return list(objects.values())
-
-
 def require_unique(metadata: Metadata, ref: str, found: AnyObject) -> AnyObject:
     """Return what REF names to a destructive command. Raises `InvalidValue` if other objects share that name."""
     metadata.store.call(lambda inner: metadata._inner(inner).backend.resolver.require_unique(ref, found.id))

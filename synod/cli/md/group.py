@@ -26,7 +26,6 @@ from synod.cli.md.common import (
     store_options,
     time_text,
     to_builtins,
-    with_current_metrics,
 )
 from synod.cli.md.import_export import export_command, import_command
 from synod.cli.md.maintenance import backup, check, relocate, restore, upgrade
@@ -88,8 +87,7 @@ def list_(*, type: str | None, kind: Any, limit: int, at: int | None, as_json: b
     """Print the newest objects, of a TYPE or of all."""
     with open_metadata(as_json=as_json, **connection) as metadata:
         page = metadata.find(type, kind=kind, order_by="-created", limit=limit, at=at)
-        items = with_current_metrics(metadata, page.items, page.revision) if as_json else page.items
-    _objects(items, as_json=as_json, more=page.next)
+    _objects(page.items, as_json=as_json, more=page.next)
 
 
 @md.command(epilog=EXIT_STATUS_HELP)
@@ -122,8 +120,7 @@ def find(
     with open_metadata(as_json=as_json, **connection) as metadata:
         type_name = None if type == "-" else type
         found = find_page(metadata, type_name, filter, order_by=order_by, page=page, limit=limit, at=at)
-        items = with_current_metrics(metadata, found.items, found.revision) if as_json else found.items
-    _objects(items, as_json=as_json, more=found.next)
+    _objects(found.items, as_json=as_json, more=found.next)
 
 
 @md.command(epilog=EXIT_STATUS_HELP)
@@ -137,7 +134,7 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
-        (found,) = with_current_metrics(metadata, [find_ref(metadata, ref, at=revision)], revision)
+        found = find_ref(metadata, ref, at=revision)
         edges = metadata.edges(found, at=revision)
         others = {each: metadata.get(each, at=revision) for edge in edges for each in (edge.source, edge.target)}
         aliases = sorted(metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
@@ -200,13 +197,14 @@ def lineage(
         revision = at or metadata.revision()
         root = find_ref(metadata, ref, at=revision)
         found = metadata.lineage(root, direction=direction, hops=hops, stop=stop, at=revision)
-        nodes = with_current_metrics(metadata, found.nodes.values(), revision) if as_json else []
         if svg_path is not None:
             drawn = svg(dot(found))
             with click.open_file(svg_path, "wb") as file:
                 file.write(drawn)
     if as_json:
-        click.echo(json_text(to_builtins(found) | {"nodes": to_builtins(nodes), "cut": sorted(found.cut)}))
+        click.echo(
+            json_text(to_builtins(found) | {"nodes": to_builtins([*found.nodes.values()]), "cut": sorted(found.cut)})
+        )
     elif as_dot:
         click.echo(dot(found), nl=False)
     elif svg_path is None:
@@ -238,7 +236,9 @@ def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
 @md.command(epilog=EXIT_STATUS_HELP)
 @click.argument("name", required=False)
 @click.option(
-    "--order-by", metavar="FIELD", help="Sort a model's unpurged versions by metrics.NAME or step; -FIELD descends."
+    "--order-by",
+    metavar="FIELD",
+    help="Sort a model's unpurged versions by metrics.NAME, run.metrics.NAME or step; -FIELD descends.",
 )
 @at_option
 @store_options
@@ -256,11 +256,11 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
                 print_table(("KIND", "NAME", "LATEST", "VERSIONS"), rows)
             return
         revision = at or metadata.revision()
-        found = [*metadata.versions(name, at=revision), *metadata.drafts(name, at=revision)]
-        if metadata.asset(name, at=revision).kind == "model":
-            measured = {each.id: each for each in metadata.model_versions(name, order_by=order_by, at=revision)}
-            found = list(measured.values()) if order_by else [measured.get(each.id, each) for each in found]
-        elif order_by is not None:
+        if order_by is None:
+            found = [*metadata.versions(name, at=revision), *metadata.drafts(name, at=revision)]
+        elif metadata.asset(name, at=revision).kind == "model":
+            found = metadata.model_versions(name, order_by=order_by, at=revision)
+        else:
             raise click.UsageError(f"--order-by sorts the versions of a model, and {name!r} is not one")
     if as_json:
         click.echo(json_text([to_builtins(each) for each in found]))
@@ -271,7 +271,7 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
     from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-    from synod.metadata.runs.scores.version_metrics import ordered_metric
+    from synod.metadata.runs.scores.ordering import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     sorted_by = ordered_metric(order_by or "version")
@@ -291,7 +291,7 @@ def _print_versions(found: list[Artifact], order_by: str | None) -> None:
         names.remove(next(name for name in reversed(names) if name != sorted_by))
     click.echo("\n".join(lines))
     if any(each.metric_origins.get(name) == "inferred" for each in found for name in names):
-        click.echo("~ inferred: neither passed for the version nor logged at its step", err=True)
+        click.echo("~ inferred by an earlier release, and perhaps measured on other weights", err=True)
 
 
 def _score(version: Artifact, name: str) -> str:
@@ -348,7 +348,8 @@ def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> 
 def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     omitted = {"properties", "custom", "create_time_ms", "update_time_ms", "asset", "metrics", "is_best", "position"}
     omitted |= {"metric_origins", "metric_datasets"}
-    omitted.add("is_cut_off")  # only a list of versions derives it
+    if not getattr(found, "is_cut_off", False):
+        omitted.add("is_cut_off")
     for name in found.__struct_fields__:
         value = getattr(found, name)
         if name not in omitted and value not in {None, ""}:

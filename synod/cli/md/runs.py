@@ -25,7 +25,6 @@ from synod.cli.md.common import (
     time_text,
     to_builtins,
     warn_of_hidden_run,
-    with_current_metrics,
 )
 
 if TYPE_CHECKING:
@@ -228,7 +227,6 @@ def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: 
         summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}
         points = [] if name is None else list(metadata.metric(found, name, at=at))
         if found.kind == "artifact" and not points:
-            (found,) = with_current_metrics(metadata, [found], at or metadata.revision())
             values = [each for each in getattr(found, "metrics", ()) if name in {None, each} and each not in summaries]
             if values:
                 advice = f"synod md show {found.id}{f' --at {at}' if at else ''} prints the version's values"

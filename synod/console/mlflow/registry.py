@@ -112,7 +112,7 @@ async def _delete_alias(store: MlflowStore, request: ModelRequest) -> None:
 
 
 async def _get_version(store: MlflowStore, request: VersionRequest) -> object:
-    return {"model_version": await store.registry.reader.version(request.name, request.version)}
+    return {"model_version": await store.registry.reader.scored_version(request.name, request.version)}
 
 
 async def _update_version(store: MlflowStore, request: VersionRequest) -> object:

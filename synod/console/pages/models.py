@@ -22,12 +22,12 @@ from synod.metadata.index.view import View
 from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
 from synod.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
 from synod.metadata.query.indexed_models import IndexedModels
-from synod.metadata.runs.scores.version_metrics import (
-    VersionMetrics,
+from synod.metadata.runs.scores.ordering import (
     describe_doubt,
     ordered_metric,
     sort_versions,
 )
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.keys import EdgeCode
 
 T = TypeVar("T")

@@ -15,12 +15,12 @@ from synod.console.pages.metric_search import has_curve, search_metrics
 from synod.console.pages.query_params import integer_param
 from synod.console.pages.relatives import RunRelatives, read_relatives
 from synod.console.pages.run_list import read_best_runs
-from synod.console.pages.run_models import RunModels, tabulate_models, versions_among
+from synod.console.pages.run_models import RunModels, tabulate_models
 from synod.console.rendering import build_url, object_url, redirect, render_page
 from synod.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from synod.console.tables.related import for_display, read_summaries
 from synod.metadata import AsyncMetadata, Edge, Execution, TypeDef
-from synod.metadata.model import FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary
+from synod.metadata.model import FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary, is_model_version
 from synod.metadata.model.homes import choose_home
 from synod.metadata.query.plan import RelatedData
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
@@ -77,8 +77,6 @@ async def show(request: Request) -> Response:
         metadata.params(identity, at=revision),
         metadata.backend.types.types_at(revision),
     )
-    for version in versions_among([found]):
-        (found,) = await VersionMetrics(metadata.backend).complete([version], revision, ())
     relatives = RunRelatives()
     if isinstance(found, Execution):
         relatives = await read_relatives(metadata, found, tags, types, revision)
@@ -140,11 +138,8 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
     order = request.query_params.get("order", "")
     candidates: Sequence[AnyObject | None] = [other for _, other in outputs.items]
     if order and outputs.more:
-        candidates = await metadata.backend.reader.objects_at(
-            [edge.target for edge in edges if edge.kind == "output"], revision
-        )
-    # No metric is named, so none is looked up in the curves. A version shows what it has recorded or was scored with.
-    versions = await VersionMetrics(metadata.backend).complete(versions_among(candidates), revision, ())
+        candidates = await metadata.backend.reader.objects_at([edge.target for edge in edges if edge.kind == "output"], revision)
+    versions = await VersionMetrics(metadata.backend).complete(list(filter(is_model_version, candidates)), revision)
     return tabulate_models(versions, order, NEIGHBOURS_MAX)
 
 

@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 
 from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-from synod.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
-from synod.metadata.runs.scores.version_metrics import (
+from synod.metadata.model import Artifact
+from synod.metadata.runs.scores.ordering import (
     describe_doubt,
     ordered_metric,
     sort_versions,
@@ -28,17 +28,12 @@ class RunModels(msgspec.Struct, frozen=True):
     """A warning about that order, if it needs one."""
 
 
-def versions_among(outputs: Iterable[AnyObject | None]) -> list[Artifact]:
-    """Return the model versions among outputs, without the purged ones."""
-    models = [each for each in outputs if isinstance(each, Artifact) and each.type == MODEL_TYPE]
-    return [each for each in models if each.version and each.state != PURGED]
-
-
 def tabulate_models(completed: Iterable[Artifact], order: str, limit: int) -> RunModels:
     """Return the first of the versions that have metrics. Raises `InvalidValue` for a wrong order."""
-    order, versions = order or NEWEST, [each for each in completed if each.metrics]
+    every = list(completed)
+    order, versions = order or NEWEST, [each for each in every if each.metrics]
     metrics = rank_metrics({name for each in versions for name in each.metrics}, ordered_metric(order))
-    doubt = describe_doubt(versions, ordered_metric(order))
+    doubt = describe_doubt(every, ordered_metric(order))
     return RunModels(
         sort_versions(sort_versions(versions, "version"), order)[:limit], order, metrics[:METRICS_SHOWN], doubt
     )

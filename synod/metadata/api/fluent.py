@@ -27,6 +27,7 @@ from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.tags import GivenTags, convert_tags
 from synod.metadata.runs.attempts.key_lookup import external_id_for
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.database import PREFIX, select_prefix
 from synod.metadata.sync import Metadata, PromotionStream, SyncChanges
 from synod.metadata.sync_run import SyncRun
@@ -535,10 +536,13 @@ def set_alias(
         >>> synod.download("classifier@staging").read_text()
         'weights 1'
     """
-    return _with_connection(
-        endpoints,
-        lambda store: store.call(lambda inner: Backend(inner, prefix=prefix).aliases.set_alias(alias, version)),
-    )
+
+    async def move(store: AsyncStore) -> Artifact:
+        backend = Backend(store, prefix=prefix)
+        target = await backend.aliases.set_alias(alias, version)
+        return (await VersionMetrics(backend).with_metrics([target], backend.db.newest_revision))[0]
+
+    return _with_connection(endpoints, lambda store: store.call(move))
 
 
 def promotions(

@@ -114,10 +114,15 @@ def find_files(
 ) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
     """Return the files that the arguments of `download` refer to, and options that reach them. Raises `NotFound`."""
     revision = metadata.revision()
-    if not isinstance(ref, str):
-        found = metadata.get(ref, at=revision)
-    elif name is None:
-        found = metadata.lookup(ref, at=revision)
+
+    async def read_record(store: AsyncStore) -> AnyObject:  # a download needs no metrics
+        backend = metadata._inner(store).backend
+        if isinstance(ref, str):
+            return await backend.resolver.lookup(ref, at=revision)
+        return await backend.reader.get(await backend.resolver.identify(ref, revision), at=revision)
+
+    if name is None or not isinstance(ref, str):
+        found = metadata.store.call(read_record)
     else:
         found = find_object(metadata, ref, at=revision, prefer_run=True)
     if isinstance(found, Artifact) and name is not None:

@@ -37,11 +37,13 @@ from synod.metadata.model import (
     PUBLISHED,
     PURGED,
     REGISTERED_MODEL_TYPE,
+    SCORING_PROPERTY,
     Artifact,
     Asset,
     Context,
     Ref,
     asset_name_of,
+    has_stated_scores,
     now_ms,
 )
 from synod.metadata.model.arguments import id_of, one_of
@@ -339,6 +341,8 @@ class ModelStore:
         """Add a model's next version, which depends on the ``logged`` models. A copy keeps the step and metrics."""
         properties = custom | ({MANIFEST: files.manifest} if files.manifest else {})
         fields: dict[str, Any] = {"uri": files.uri, "digest": files.digest, "external_id": files.upload_id}
+        if files.original is None or has_stated_scores(files.original):
+            properties[SCORING_PROPERTY] = "open"
         if files.original is not None:
             fields |= {
                 name: getattr(files.original, name) for name in ("step", "metrics", "metric_origins", "metric_datasets")

@@ -35,6 +35,7 @@ from synod.metadata.model import (
     PURGED,
     RESERVED,
     RUNNING,
+    SCORING_PROPERTY,
     Artifact,
     Asset,
     AssetKind,
@@ -140,7 +141,10 @@ class AssetStore:
             for dependency in dependencies:
                 await self._require_publishable(txn, dependency)
             txn.delete(self._keys.draft(before.asset, identity))
-            published = self._assign_number(txn, before, _assets.decode(item.value), bump)
+            draft = before
+            if before.type == MODEL_TYPE:
+                draft = msgspec.structs.replace(before, custom=before.custom | {SCORING_PROPERTY: "open"})
+            published = self._assign_number(txn, draft, _assets.decode(item.value), bump)
             return await self._writer.replace(txn, before, published)
 
         return await self._db.transact("publish", build, prefetch=[self._keys.object(identity)])

@@ -64,7 +64,7 @@ class PointStore:
         metrics with 1,000 points each. A larger one may take several transactions, so an error may leave it partly
         written.
 
-        The last point of a metric of a model version overrides that metric in `AsyncMetadata.model_versions`.
+        The last point of a metric of a model version becomes that version's score, in `Artifact.metrics`.
 
         Raises:
             NotFound: there is no such object; nothing was appended.

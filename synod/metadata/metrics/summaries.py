@@ -307,3 +307,11 @@ def dated_summary(item: KeyValue) -> WriterSummary:
     """Decode a summary, and fill in the revision of its last point."""
     summary = decode_summary(item.value)
     return summary if summary.revision else msgspec.structs.replace(summary, revision=item.mod_revision)
+
+
+def merge_by_name(summaries: Sequence[WriterSummary]) -> dict[str, WriterSummary]:
+    """Return one summary for each metric."""
+    merged: dict[str, WriterSummary] = {}
+    for summary in summaries:
+        merged[summary.name] = merge_summaries(merged.get(summary.name, summary), summary)
+    return merged

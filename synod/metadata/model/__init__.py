@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import time
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeGuard
 
 import msgspec
 
@@ -93,15 +93,9 @@ LOGGED_PROPERTY: Final = RESERVED + "logged_time"
 KEEP_BEST_PROPERTY: Final = RESERVED + "keep_best"
 """The custom property of a version with the ``keep_best`` that it was saved with."""
 
-BORROWED_PROPERTY: Final = RESERVED + "borrowed"
-"""The custom property of a version with the ``keep_best`` metrics for which it was saved without its own value, each
-with the earlier value that it started with, or None."""
-
-UNALIGNED_PROPERTY: Final = RESERVED + "unaligned"
-"""The custom property of a version with the names of those of its metrics that may describe the version before it."""
-
-VALIDATED_PROPERTY: Final = RESERVED + "validated"
-"""The custom property in which release 0.7.0 recorded the ``keep_best`` values right before a save at another step."""
+SCORING_PROPERTY: Final = RESERVED + "scoring"
+"""The custom property of a version whose scores are stated: ``"passed"`` if it was saved with ``metrics=``, else
+``"open"``. Releases up to 0.11.0 did not write it, and inferred scores."""
 
 WRITER_PROPERTY: Final = RESERVED + "writer"
 """The custom property of a directory that a rank has logged: ``ATTEMPT/RANK``."""
@@ -166,7 +160,7 @@ Best: TypeAlias = Literal["min", "max"]
 BESTS: Final[tuple[Best, ...]] = ("min", "max")
 
 MetricOrigin: TypeAlias = Literal["passed", "logged", "inferred"]
-"""How a version got a value: the caller passed it, the run logged it at the version's step, or Synod inferred it."""
+"""How a version got a value: the caller passed it, the run logged it at its step, or an old release inferred it."""
 
 
 class TypeDef(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -241,13 +235,13 @@ class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field=
     step: int | None = None
     """The step at which a run logged this model."""
     metrics: dict[str, float] = {}
-    """The model's own metrics, as recorded. `AsyncMetadata.model_versions` completes both fields, with later scores."""
+    """The model's own scores. Histories and watches show only those that its record had at the time."""
     is_best: bool = False
     """It was logged as its run's best model so far."""
     position: OutputPosition | None = None
     """Its place among the files and models that its run has logged."""
     is_cut_off: bool = False
-    """A resume has taken its run back to before it. Not stored: `AsyncMetadata.model_versions` derives it."""
+    """A resume has taken its run back to before it. It is derived, and not stored."""
     metric_origins: dict[str, MetricOrigin] = {}
     """For each of its metrics, ``"passed"``, ``"logged"`` (at its own step) or ``"inferred"``, where that is known."""
     metric_datasets: dict[str, str] = {}
@@ -534,6 +528,16 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def is_deleted(found: Object) -> bool:
     """Return True if a run, an experiment or a logged model is soft-deleted."""
     return DELETED_PROPERTY in found.custom
+
+
+def is_model_version(found: Object | None) -> TypeGuard[Artifact]:
+    """Return True for a numbered version of a model, unless it is purged."""
+    return isinstance(found, Artifact) and found.type == MODEL_TYPE and bool(found.version) and found.state != PURGED
+
+
+def has_stated_scores(version: Artifact) -> bool:
+    """Return False for a version from a release that inferred scores."""
+    return SCORING_PROPERTY in version.custom
 
 
 def author_of(version: Artifact) -> str:

@@ -6,16 +6,17 @@ An index only makes this faster; it never changes the result.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.model import SERIAL_BITS, AnyObject, Context
+from synod.metadata.model import MODEL_TYPE, SERIAL_BITS, AnyObject, Context, MetricSummary, is_model_version
 from synod.metadata.objects.params import read_params
 from synod.metadata.query.evaluator import compile_filter
 from synod.metadata.query.indexes import IndexSelector
 from synod.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
 from synod.metadata.query.syntax import Condition
+from synod.metadata.runs.scores.version_metrics import VersionMetrics, summaries_of_version
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.index_keys import Index
@@ -38,7 +39,7 @@ class CandidateScanner:
         self._db, self._keys = backend.db, backend.keys
         self._types, self._reader = backend.types, backend.reader
         self._summaries, self._tags = backend.summaries, backend.tags
-        self._indexes = indexes
+        self._indexes, self._versions = indexes, VersionMetrics(backend)
 
     async def matches(
         self, plan: QueryPlan, begin: int | None, page: int, first: int = CANDIDATE_BATCH
@@ -161,6 +162,8 @@ class CandidateScanner:
             most_match = plan.residual is None or plan.possible is not None
             every = bool(metrics) and plan.every_metric and most_match
             summaries = await self._summaries.summaries_at(ids, None if every else metrics, revision) if metrics else {}
+            if metrics:
+                summaries |= await self._read_scores(plan, ids, summaries, None if every else metrics)
             params = await read_params(self._db, ids, revision, named) if named else {}
             owners = ids if tagged else plan.needing_spellings(params)
             tags = await self._tags.tags_at(owners, revision) if owners else {}
@@ -168,6 +171,21 @@ class CandidateScanner:
                 plan.related[each] = RelatedData(
                     contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})
                 )
+
+    async def _read_scores(
+        self,
+        plan: QueryPlan,
+        ids: Sequence[int],
+        summaries: Mapping[int, Mapping[str, MetricSummary]],
+        names: Sequence[str] | None,
+    ) -> dict[int, dict[str, MetricSummary]]:
+        """Return the metrics of the model versions among the candidates, given the summaries of their own points."""
+        numbers = {each.number for each in plan.types if each.name == MODEL_TYPE}
+        if not (models := [each for each in ids if type_number(each) in numbers]):
+            return {}
+        stored = filter(is_model_version, await self._reader.read_stored(models, plan.revision))
+        versions = await self._versions.complete(list(stored), plan.revision, names)
+        return {each.id: summaries_of_version(each, summaries.get(each.id, {})) for each in versions}
 
     async def read_contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
         """Return the contexts of many objects, reading each context once."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
+from synod.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary, is_model_version
 from synod.metadata.model.arguments import as_int, as_text, as_tuple, one_of
 from synod.metadata.model.errors import StaleRevision, UnknownProperty
 from synod.metadata.model.results import Page
@@ -35,9 +35,9 @@ from synod.metadata.query.suggestions import (
     check_order,
     warn_of_mlflow_terms,
     warn_of_unknown_names,
-    warn_of_version_metrics,
 )
 from synod.metadata.query.syntax import Field
+from synod.metadata.runs.scores.version_metrics import VersionMetrics, summaries_of_version
 
 LIMIT: Final = 100
 """The default page size."""
@@ -50,6 +50,7 @@ class Finder:
 
     def __init__(self, backend: Backend, candidates: CandidateScanner, pages: PageScanner) -> None:
         self._db, self._types, self._summaries, self._tags = backend.db, backend.types, backend.summaries, backend.tags
+        self._backend, self._versions = backend, VersionMetrics(backend)
         self._candidates = candidates
         self._pages = pages
         self._indexed_pages = IndexedPageScanner(backend, candidates)
@@ -102,8 +103,8 @@ class Finder:
         found, plan = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
         )
-        explained = set() if found.items else await warn_of_unknown_names(self._db, self._summaries.tails, plan)
-        warn_of_version_metrics(plan, explained)
+        if not found.items:
+            await warn_of_unknown_names(self._backend, plan)
         return found
 
     async def find_with_related(
@@ -140,6 +141,7 @@ class Finder:
             summaries(), self._tags.tags_at(ids, found.revision), preview_params(self._db, runs, found.revision)
         )
         metrics = {each: metrics.get(each, known[each].metrics) for each in ids}
+        metrics |= {each.id: summaries_of_version(each, metrics[each.id]) for each in found if is_model_version(each)}
         read = {each: RelatedData((), metrics[each], tags[each], params=params.get(each, {})) for each in ids}
         return found, {each.id: read.get(each.id) or plan.previews[each.id] for each in found}
 
@@ -169,12 +171,14 @@ class Finder:
         if found is None:
             found = await self._pages.first_objects(await self._with_unmerged(plan), limit, after)
         if token is None:
-            await check_order(self._db, self._summaries.tails, plan, found, order)
+            await check_order(self._backend, plan, found, order)
         next_token = None
         if len(found) > limit:
             found = found[:limit]
             next_token = encode_token(PageToken(revision, query, list(plan.sort_key(found[-1]))))
-        return Page(items=tuple(found), revision=revision, next=next_token), plan
+        return Page(
+            items=tuple(await self._versions.with_metrics(found, revision)), revision=revision, next=next_token
+        ), plan
 
     async def find_all(
         self, type: str | None = None, filter: str = "", *, kind: Kind | None = None, at: int | None = None
@@ -183,7 +187,7 @@ class Finder:
         plan = await self.build_plan(type, kind, filter, "id", at)
         async for batch in self._candidates.matches(plan, None, CANDIDATE_BATCH):
             plan.retain(())
-            for each in batch:
+            for each in await self._versions.with_metrics(batch, plan.revision):
                 yield each
 
     async def build_plan(

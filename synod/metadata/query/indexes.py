@@ -10,7 +10,7 @@ from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
 from synod.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
-from synod.metadata.model import TypeDef
+from synod.metadata.model import MODEL_TYPE, TypeDef
 from synod.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
 from synod.metadata.query.index_cache import CachedIndex, IndexCache
 from synod.metadata.query.plan import QueryPlan, index_covers, index_range
@@ -37,7 +37,8 @@ class IndexSelector:
         if field.entity == "tags":
             return Index(self._keys.value_index(typedef.number, f"tag:{field.key}"), 32)
         if field.entity == "metrics":
-            if field.part not in INDEXED_STATISTICS:
+            # An index has only the points of a model version, and not the scores in its record.
+            if field.part not in INDEXED_STATISTICS or typedef.name == MODEL_TYPE:
                 return None
             return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.key)), 32)
         if field.key not in typedef.index or not index_covers(typedef, field):

@@ -121,15 +121,15 @@ class RunTableReader:
             rows = await self._rows_of(runs, plan, experiments, wanted)
         else:
             rows = await self._scan(plan, experiments, wanted, deleted=deleted)
-            await check_order(self._db, self._backend.summaries.tails, plan, [row.run for row in rows], order)
+            await check_order(self._backend, plan, [row.run for row in rows], order)
         if not rows:
-            await warn_of_unknown_names(self._db, self._backend.summaries.tails, plan)
+            await warn_of_unknown_names(self._backend, plan)
         frame = await asyncio.to_thread(_to_frame, rows, revision, fields)
         if chosen is None:
             return frame
         for name, field in fields.items():
             if rows and frame[name].isna().all():
-                await check_field(self._db, self._backend.summaries.tails, plan, field, name)
+                await check_field(self._backend, plan, field, name)
         return frame.reindex(columns=chosen)
 
     def _has_partial_index(self, plan: QueryPlan) -> bool:
@@ -172,7 +172,7 @@ class RunTableReader:
             found = await self._pages.all_objects(plan)
         else:
             found = await self._pages.first_objects(plan, limit, None)
-        await check_order(self._db, self._backend.summaries.tails, plan, found, order)
+        await check_order(self._backend, plan, found, order)
         return [run for run in found[:limit] if isinstance(run, Execution)]
 
     async def _rows_of(

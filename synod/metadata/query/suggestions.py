@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import difflib
 import math
-import shlex
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.metrics.rows import TailReader
-from synod.metadata.model import CANCELED, COMPLETE, FAILED, MODEL_TYPE, RUNNING, AnyObject
+from synod.metadata.backend import Backend
+from synod.metadata.model import CANCELED, COMPLETE, FAILED, MODEL_TYPE, RUNNING, AnyObject, is_model_version
 from synod.metadata.model.errors import FilterError, logger
 from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.spellings import parse_param
 from synod.metadata.query.plan import QueryPlan
 from synod.metadata.query.syntax import Field, Node, conditions_in
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.codec import decode_object
-from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import type_number, type_range
 
 NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "custom property"}
@@ -51,7 +50,7 @@ def warn_of_mlflow_terms(node: Node | None) -> None:
 
 
 async def check_order(
-    db: Database, tails: TailReader, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
+    backend: Backend, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
 ) -> None:
     """Raise `FilterError` if the query is ordered by a name that no object of its types has.
 
@@ -61,41 +60,23 @@ async def check_order(
     for at, source in enumerate([order] if isinstance(order, str) else order):
         field = plan.orders[at].field
         if found and not any(plan.has_value(each, at) for each in found):
-            await check_field(db, tails, plan, field, source)
+            await check_field(backend, plan, field, source)
             if field.entity == "metrics" and at == 0:
                 logger.warning("none of the selected runs has the metric %r, so they are not ordered by it", field.key)
 
 
-async def warn_of_unknown_names(db: Database, tails: TailReader, plan: QueryPlan) -> set[str]:
+async def warn_of_unknown_names(backend: Backend, plan: QueryPlan) -> None:
     """Log a warning for each metric or parameter that a filter compares, and that no object of its types has.
 
-    Returns the names of those metrics.
     This reads the store, so call it only to explain an empty result. In a large store it gives up without a warning.
     """
     _warn_of_quoted_numbers(plan.node)
     compared = {(each.field.entity, each.field.key): each.field for each in conditions_in(plan.node) if each.constants}
-    metrics = set()
     for field in compared.values():
         if field.entity not in {"metrics", "params"}:
             continue
-        if problem := await _describe_unknown(db, tails, plan, field, entries_max=HINT_ENTRIES_MAX):
+        if problem := await _describe_unknown(backend, plan, field, entries_max=HINT_ENTRIES_MAX):
             logger.warning("the filter matches nothing, and %s", problem)
-            if field.entity == "metrics":
-                metrics.add(field.key)
-    return metrics
-
-
-def warn_of_version_metrics(plan: QueryPlan, explained: set[str]) -> None:
-    """Log a warning if a query of model versions uses a metric, unless another warning has ``explained`` it."""
-    if [each.name for each in plan.types] == [MODEL_TYPE] and not explained and (names := plan.names("metrics")):
-        logger.warning("%s", _describe_version_metrics(names[0]))
-
-
-def _describe_version_metrics(name: str) -> str:
-    return (
-        "a query sees only the points that log_metrics gave a model version, not the values from log_model or its run; "
-        f"to compare those, run synod md versions NAME --order-by {shlex.quote(f'-metrics.{name}')}"
-    )
 
 
 def _warn_of_quoted_numbers(node: Node | None) -> None:
@@ -113,9 +94,9 @@ def _warn_of_quoted_numbers(node: Node | None) -> None:
             )
 
 
-async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: Field, source: str) -> None:
+async def check_field(backend: Backend, plan: QueryPlan, field: Field, source: str) -> None:
     """Raise `FilterError` if no object of the query's types has a metric, parameter, tag or custom property."""
-    if (problem := await _describe_unknown(db, tails, plan, field)) is None:
+    if (problem := await _describe_unknown(backend, plan, field)) is None:
         return
     order, _, direction = source.rpartition(" ")
     if direction.upper() in {"ASC", "DESC"}:
@@ -124,7 +105,7 @@ async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: F
 
 
 async def _describe_unknown(
-    db: Database, tails: TailReader, plan: QueryPlan, field: Field, *, entries_max: float = math.inf
+    backend: Backend, plan: QueryPlan, field: Field, *, entries_max: float = math.inf
 ) -> str | None:
     """Return a message with similar names if no object of the query's types has the field.
 
@@ -136,16 +117,12 @@ async def _describe_unknown(
         return None  # declared, and not logged yet
     known: set[str] = set()
     entries = 0
-    async for name in _names(db, tails, plan, field.entity):
+    async for name in _names(backend, plan, field.entity):
         entries += 1
         if name == field.key or entries > entries_max:
             return None
         if len(known) < NAMES_MAX:
             known.add(name)
-    if field.entity == "metrics" and any(typedef.name == MODEL_TYPE for typedef in plan.types):
-        hints = [_suggest(field.key, known)] if known else []
-        hints.append(_describe_version_metrics(field.key))
-        return f"no object has points of the metric {field.key!r} ({'; '.join(hints)})"
     return f"no {NOUNS[field.entity]} is called {field.key!r} ({_suggest(field.key, known)})"
 
 
@@ -157,11 +134,17 @@ def _suggest(name: str, known: set[str]) -> str:
     return f"available: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
 
 
-async def _names(db: Database, tails: TailReader, plan: QueryPlan, namespace: str) -> AsyncIterator[str]:
-    keys, revision = db.keys, plan.revision
+async def _names(backend: Backend, plan: QueryPlan, namespace: str) -> AsyncIterator[str]:
+    db, tails, keys, revision = backend.db, backend.summaries.tails, backend.keys, plan.revision
     prefix = {"metrics": keys.summaries, "params": keys.params, "tags": keys.tags, "custom": keys.objects}[namespace]
     unmerged = await tails.owners(revision) if namespace == "metrics" else []
     for typedef in plan.types:
+        if namespace == "metrics" and typedef.name == MODEL_TYPE:
+            async for page in db.scan(*type_range(keys.objects, typedef.number), revision):
+                stored = list(filter(is_model_version, map(decode_object, page)))
+                for version in await VersionMetrics(backend).complete(stored, revision):
+                    for name in version.metrics:
+                        yield name
         for owner in (each for each in unmerged if type_number(each) == typedef.number):
             for name in (await tails.read(owner, revision)).names:
                 yield name

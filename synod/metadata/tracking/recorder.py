@@ -26,16 +26,14 @@ from synod.metadata.maintenance.space.deleter import validate_keep_best, validat
 from synod.metadata.metrics.names import flatten_metric
 from synod.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from synod.metadata.metrics.series import STEP_MAX
-from synod.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact, Best, Ref, now_ms
+from synod.metadata.model import TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
 from synod.metadata.model.arguments import as_dict, as_text, id_of
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.params import PARAMS_MAX, batches, flatten
 from synod.metadata.objects.properties import validate_custom
 from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
-from synod.metadata.runs.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
-from synod.metadata.runs.scores.call_order import NO_CALL
-from synod.metadata.runs.scores.origins import origins_of_copy
-from synod.metadata.runs.scores.version_series import MODEL_METRICS_MAX
+from synod.metadata.runs.lifecycle.records import SCORES_FORMAT, Header
+from synod.metadata.runs.scores.pairing import MODEL_METRICS_MAX, Call
 from synod.metadata.storage.addresses import artifact_location
 from synod.metadata.storage.artifact_root import RootAccess, named_target
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
@@ -131,9 +129,9 @@ class Recorder:
 
     def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
         self.log = LogWriter(directory, kind, header, discards=config.disabled)
-        self.saved = SavedVersions(self.warn_once)
+        self.saved = SavedVersions()
         self.files = FileQueue(
-            lambda: LogWriter(directory, "files", self.header), self.warn_once, self.saved.later_values
+            lambda: LogWriter(directory, "files", self.header), self.warn_once, self.saved.current_metrics
         )
         self.directory, self.header, self.config = directory, header, config
         self.find_root: Callable[[], RootAccess | None] | None = None
@@ -153,7 +151,6 @@ class Recorder:
         self.activity = 0
         """Counts the application's calls that log something."""
         self._file_time_ms = 0
-        self._last_points: Points | None = None
         self._metric_names: set[str] = set()
         self._histogram_names: set[str] = set()
         self._warned: set[str] = set()
@@ -198,17 +195,14 @@ class Recorder:
                 checked[name] = value
             else:
                 self._add_values(checked, name, value, (step, relative) if media else None, skip_invalid=skip_invalid)
-        if is_default and step < (self.saved.calls.next_step or 0):
+        if is_default and step < (self.saved.next_step or 0):
             self._warn_of_repeated_step(step, checked)
         if checked:
-            versions, notes = (None, None) if system else self.saved.match(step, relative, checked)
-            if versions and self.saved.decides_retention:
-                self.log.require_format(LATER_VALUES_FORMAT)
-            if notes and self.saved.has_readings:
-                self.log.require_format(READINGS_FORMAT)
+            call = Call(step, relative, not is_default, checked)
+            versions, notes = (None, None) if system else self.saved.match(call)
+            if notes:
+                self.log.require_format(SCORES_FORMAT)
             self.log.append(record := Points(step, time.time_ns() // 1_000_000, checked, relative, versions, notes))
-            if not system:
-                self._last_points = record
             if self.replay is not None:
                 self.replay.add(record)
         return step
@@ -216,8 +210,7 @@ class Recorder:
     def _warn_of_repeated_step(self, step: int, names: Iterable[str]) -> None:
         """Warn if a default step takes a curve back, because another call has named a lower step."""
         for name in names:
-            last_step, _ = self.saved.calls.last.get(name, NO_CALL).step
-            if last_step is not None and last_step >= step:
+            if name in self.saved.last and (last_step := self.saved.last[name].step) >= step:
                 self.warn_once(
                     "default step",
                     f"{name!r} is logged at step {step} after step {last_step}: a call without step= continues from "
@@ -433,21 +426,15 @@ class Recorder:
         if directions:
             if keep is None:
                 raise InvalidValue("keep_best= spares versions that keep= would purge, so it needs that")
-            self.log.require_format(RETENTION_FORMAT)
+            self.log.require_format(SCORES_FORMAT)
         stated = properties.get("step")
         if step is None and type(stated) is int and abs(stated) <= STEP_MAX:
             step = stated
         checkpoint = msgspec.structs.replace(self._checkpoint(step, metrics, directions), is_best=best)
         external_id = f"m-{uuid.uuid4().hex}"
-        kept = 0 if keep is None else validate_retention(keep, None)
-        for_retention, notes = self.saved.add(
-            name, external_id, checkpoint, keep=kept, given=metrics, names_step=step is not None
-        )
-        if UNALIGNED_PROPERTY in for_retention:
-            self.log.require_format(LATER_VALUES_FORMAT)
-        if notes:
-            self.log.require_format(READINGS_FORMAT)
-            checkpoint = msgspec.structs.replace(checkpoint, notes=notes)
+        if keep is not None:
+            validate_retention(keep, None)
+        checkpoint, for_retention = self.saved.add(name, external_id, checkpoint, metrics)
         properties = properties | for_retention
         record = LoggedFile(name, external_id, model=True, aliases=full, properties=properties, checkpoint=checkpoint)
         return self._file(path, record, keep, None, background=background)
@@ -455,17 +442,10 @@ class Recorder:
     def _checkpoint(
         self, step: int | None, metrics: Mapping[str, Any] | None, keep_best: dict[str, Best]
     ) -> Checkpoint:
-        """Validate a model's step and metrics, which default to the last ones that this process has logged."""
-        last, relative, values = self._last_points, False, dict[str, float]()
-        if step is not None:
-            step = validate_step(step)
-        elif last is not None:
-            step, relative = last.step, last.relative
-        if metrics is not None:
-            for name, value in as_dict(metrics, "metrics").items():
-                self._add_values(values, name, value, None, skip_invalid=True)
-        elif last is not None and step is not None and step >= last.step:  # readers look up those of an earlier step
-            values = self.saved.calls.values.copy()
+        """Validate the step and the metrics that the caller has given a model."""
+        step, values = None if step is None else validate_step(step), dict[str, float]()
+        for name, value in as_dict({} if metrics is None else metrics, "metrics").items():
+            self._add_values(values, name, value, None, skip_invalid=True)
         if len(values) > MODEL_METRICS_MAX:
             names = sorted(values, key=lambda name: (name not in keep_best, len(name)))[:MODEL_METRICS_MAX]
             values = {name: values[name] for name in names}
@@ -473,11 +453,7 @@ class Recorder:
                 "model metrics",
                 f"a version keeps only the {MODEL_METRICS_MAX} metrics with the shortest names; metrics= selects them",
             )
-        if metrics is None:
-            origins = origins_of_copy(values, self.saved.calls, (step, relative))
-        else:
-            origins = dict.fromkeys(values, "passed")
-        return Checkpoint(step, relative, values, keep_best=keep_best, origins=origins)
+        return Checkpoint(step, metrics=values, keep_best=keep_best)
 
     def _with_time(self, record: LoggedFile) -> LoggedFile:
         """Give a file the current time, which keeps this process's order even if the clock steps back."""
@@ -615,7 +591,6 @@ class Recorder:
         self._closed = self.ended = True
         if self.config.disabled:
             return
-        self.saved.close()
         self.files.close()
         left = [log for log in self.logs if (self.files if log is self.files.log else not uploaded)]
         saved = all([log.persist() for log in left])  # noqa: C419 - each one is to be flushed

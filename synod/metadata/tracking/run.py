@@ -307,12 +307,12 @@ class Run:
         Args:
             aliases: ``"production"`` points ``name@production`` at this version.
             step: by default the property ``step``, or else the last step that this process has logged.
-            metrics: the version's own. By default it gets the run's last values up to that step, and those that this
-                process logs afterwards at exactly that step. Beside given ones, only ``keep_best`` metrics are added.
-                Pass them unless the validation has the step of the save: other loops may have two readings.
+            metrics: the version's scores. Without them, it gets the values that this process logs with the same
+                explicit ``step``, before or after this call. Beside given ones, only ``keep_best`` metrics are added.
             keep: then purge all but the run's last ``keep`` versions of this model. Those that a resume has cut off
                 are neither counted nor purged.
-            keep_best: with ``{"val_loss": "min"}``, ``keep`` spares the run's best version by that metric.
+            keep_best: with ``{"val_loss": "min"}``, ``keep`` spares the run's best version by that metric, and so do
+                ``prune`` and ``gc``. A version without ``metrics`` stays until it has a value of that metric.
             best: this is the run's best version so far. ``keep`` spares the last one that was logged so.
             background: as for `log_artifact`. Versions are numbered in the order of the calls.
 
@@ -321,8 +321,8 @@ class Run:
         Examples:
             >>> with synod.start_run() as run:
             ...     for epoch, loss in enumerate([0.9, 0.4, 0.6, 0.7]):
+            ...         _ = run.log_model("weights.txt", "net", step=epoch, keep=1, keep_best={"val_loss": "min"})
             ...         run.log_metrics({"val_loss": loss}, step=epoch)
-            ...         _ = run.log_model("weights.txt", name="net", keep=1, keep_best={"val_loss": "min"})
             >>> [version.step for version in synod.get_run(run).models()]
             [1, 3]
         """

@@ -216,7 +216,7 @@ def test_a_finished_run_is_read_without_opening_the_store(md, where, tmp_path):
         for step, loss in enumerate((3.0, 1.0, 2.0)):
             logged.log_metrics({"val/loss": loss}, step=step)
             weights.write_text(f"step {step}")
-            logged.log_model(weights, "net")
+            logged.log_model(weights, "net", step=step)
     run = synod.get_run(synod.runs("e", **where).index[0], **where)
     assert run.mlflow_id == logged.mlflow_id
     assert (run.name, run.state, run.experiment) == ("net", "COMPLETE", "e")

@@ -30,7 +30,7 @@ def four_versions(guide, request):
     with synod.start_run("trial-7", experiment="sweep") as run:
         for epoch, loss in enumerate([0.9, 0.3, 0.5, 0.6]):
             run.log_metrics({"val_loss": loss}, step=epoch)
-            run.log_model("model.pt", name=request.param)
+            run.log_model("model.pt", name=request.param, step=epoch)
 
 
 @pytest.mark.manual("how-to/tracking.md")

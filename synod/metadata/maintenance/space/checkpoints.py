@@ -7,46 +7,26 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import pairwise
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.assets.ordering import sort_outputs
 from synod.metadata.backend import Backend
-from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_outputs
-from synod.metadata.model import (
-    DETAILS_PROPERTY,
-    FILE_TYPE,
-    KEEP_BEST_PROPERTY,
-    MODEL_TYPE,
-    PURGED,
-    UNALIGNED_PROPERTY,
-    VALIDATED_PROPERTY,
-    Artifact,
-    Best,
-    asset_name_of,
-)
+from synod.metadata.legacy.stray_values import read_stray_values
+from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, PURGED, Artifact, Best, asset_name_of
 from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
 from synod.metadata.runs.attempts.records import read_attempts, with_creator
-from synod.metadata.runs.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
-from synod.metadata.runs.scores.origins import best_measured
-from synod.metadata.runs.scores.readings import possible_values
-from synod.metadata.runs.scores.stray_values import StrayValues, is_unaligned, read_stray_values
+from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_outputs
+from synod.metadata.runs.scores.ordering import describe_scoring
+from synod.metadata.runs.scores.retention import awaits_score, find_best, saved_keep_best
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.file_paths import enclosing_paths
 from synod.metadata.storage.keys import EdgeCode
 
 NAMES_SHOWN: Final = 10
-
-_STRAY_WARNING: Final = (
-    "run {run}: a version of {model!r} has no {name!r} of its own, and values that were logged after it belong to no "
-    "version. A version gets no value from a later attempt or another process. keep_best= spares the one that the best "
-    "value follows, but keep= may still purge the best one. Score a version with md.log_metrics(version, ...), or "
-    "validate first and pass metrics= to log_model"
-)
 
 
 class Retention(NamedTuple):
@@ -56,6 +36,8 @@ class Retention(NamedTuple):
     pattern: str | None = None
     keep_best: Mapping[str, Best] = {}
     purge_cut_off: bool = False
+    ranks_all: bool = False
+    """``keep_best`` is for all versions, as if each had been saved with it, and not only for the newest one."""
 
 
 async def select_pruned(backend: Backend, run: int, retention: Retention, revision: int) -> list[int]:
@@ -64,7 +46,7 @@ async def select_pruned(backend: Backend, run: int, retention: Retention, revisi
     Raises:
         InvalidValue: as `read_superseded`.
     """
-    keep, pattern, keep_best, purge_cut_off = retention
+    keep, pattern, keep_best, purge_cut_off, _ = retention
     outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
     if keep_best:
         outputs = [output for output in outputs if output.asset]
@@ -126,12 +108,11 @@ async def read_superseded(
     revision: int,
     *,
     warn: Callable[[str], object] = logger.warning,
-    as_saved: bool = False,
 ) -> list[int]:
-    """Like `superseded`, without the best version of each model by each metric of ``keep_best``.
+    """Like `superseded`, without the versions that may be the best of their model by a metric of ``keep_best``.
 
-    With ``as_saved``, the best of the versions that were saved with another ``keep_best`` stays too. A training's final
-    or periodic save often does not repeat that argument.
+    The ``keep_best`` that earlier versions were saved with counts too. A training's final or periodic save often does
+    not repeat that argument, and ``prune`` and ``gc`` need not know it.
 
     Raises:
         InvalidValue: versions would be purged although none of them has such a metric, as when it is misspelled.
@@ -140,97 +121,44 @@ async def read_superseded(
     for series in _series(outputs, retention.pattern):
         restored = [] if _has_positions(series) else await guess_restored_outputs(backend.db, series, revision)
         older = _superseded_in(series, retention.keep, retention.pattern, restored)
-        keep_best = {**(_merge_saved_keep_best(series) if as_saved else {}), **retention.keep_best}
+        saved = {name: direction for each in series for name, direction in saved_keep_best(each).items()}
+        keep_best = {**saved, **retention.keep_best}
         if older and keep_best and series[0].asset:
-            model = asset_name_of(series[0])
-            versions = await VersionMetrics(backend).complete(series, revision, keep_best)
+            versions = await VersionMetrics(backend).for_retention(series, revision, keep_best)
             copies = [each if stored.metrics else stored for stored, each in zip(series, versions, strict=True)]
-            # The values of purged versions look stray too, so only the versions after the last of those can tell.
-            purged = [int(each.version) for each in outputs if each.state == PURGED and each.asset == series[0].asset]
-            expired = {each.id for each in series if each.id in older and int(each.version) > max(purged, default=0)}
+            spared: set[int] = set()
             for metric, direction in keep_best.items():
-                is_given = metric in retention.keep_best
-                # The best of those that name the metric stays, and so the next save finds the metric again.
-                ranked = [each for each in versions if is_given or metric in _saved_keep_best(each)]
-                if not any(metric in each.metrics for each in ranked):
-                    if not is_given:  # the training may have corrected a misspelled name
-                        continue
-                    raise InvalidValue(
-                        f"keep_best= names {metric!r}, but the run has no version of {model!r} with that metric, so "
-                        "none was purged"
+                ranked, unscored = _select_ranked(versions, older, metric, retention)
+                if unscored:
+                    warn(
+                        f"run {run}: versions of {asset_name_of(series[0])!r} are kept beyond keep= until they have a "
+                        f"{metric!r}, because each may be the best. {describe_scoring(metric)}"
                     )
-                strays = await read_stray_values(backend, run, copies, metric, direction, revision=revision)
-                if strays.doubtful & expired and not is_unaligned(ranked[-1], metric):  # or its process has warned
-                    warn(_STRAY_WARNING.format(run=run, model=model, name=metric))
-                spared = _find_spared(ranked, strays, metric, direction)
-                older = [identity for identity in older if identity not in spared]
+                spared |= unscored
+                if any(metric in each.metrics for each in ranked):
+                    strays = await read_stray_values(backend.series, run, copies, metric, direction, revision=revision)
+                    spared |= find_best(ranked, metric, direction, strays)
+            older = [identity for identity in older if identity not in spared]
         ids += older
     return ids
 
 
-def _saved_keep_best(version: Artifact) -> Mapping[str, Best]:
-    saved = version.custom.get(KEEP_BEST_PROPERTY)
-    return saved if isinstance(saved, dict) else {}
-
-
-def _merge_saved_keep_best(versions: Sequence[Artifact]) -> dict[str, Best]:
-    """Return each metric that a version was saved with in ``keep_best``, with its newest direction."""
-    return {name: direction for each in versions for name, direction in _saved_keep_best(each).items()}
-
-
-def _find_spared(versions: Sequence[Artifact], strays: StrayValues, name: str, direction: Best) -> set[int | None]:
-    """Return the ids of the versions that may be the best by a metric."""
-    metrics, properties = [each.metrics for each in versions], [each.custom for each in versions]
-    waiting = [each.id in strays.waiting for each in versions]
-    candidates = best_candidates(metrics, properties, waiting, name, direction)
-    candidates += best_measured(metrics, [each.metric_origins for each in versions], name, direction)
-    return {strays.best, *_find_unranked(versions, name), *(versions[index].id for index in candidates)}
-
-
-def _find_unranked(versions: Sequence[Artifact], name: str) -> set[int]:
-    """Return each process's last version if a metric is unaligned. No next version has its value, so it may be best."""
-    return {
-        version.id
-        for version, following in pairwise(versions)
-        if (is_unaligned(version, name) or _follows_stray_value(version, name))
-        and (version.position and version.position.spool) != (following.position and following.position.spool)
-    }
-
-
-def _follows_stray_value(version: Artifact, name: str) -> bool:
-    interval = intervals_of(version.custom).get(name)
-    return interval is not None and interval.owner == "unknown"
-
-
-def best_candidates(
-    metrics: Sequence[Mapping[str, float]],
-    properties: Sequence[Mapping[str, Any]],
-    waiting: Sequence[bool],
-    name: str,
-    direction: Best,
-) -> list[int]:
-    """Return the index of the best checkpoint, and those of others that may be the best (`scores.attribution`)."""
-    best = best_index(metrics, name, direction)
-    validated = [{**own, **each.get(VALIDATED_PROPERTY, {})} for own, each in zip(metrics, properties, strict=True)]
-    # A checkpoint that is still waiting for its own value must not displace the best of those that have theirs.
-    copies = find_foreign_copies(metrics, properties, name)
-    measured = [{} if waiting[index] or index in copies else own for index, own in enumerate(metrics)]
-    candidates = {best, best_index(validated, name, direction), best_index(measured, name, direction)}
-    for values in possible_values(metrics, properties, name):
-        candidates.add(best_index([{} if value is None else {name: value} for value in values], name, direction))
-    unaligned = properties[best].get(UNALIGNED_PROPERTY)
-    if best > 0 and isinstance(unaligned, list) and name in unaligned:
-        candidates.add(best - 1)
-    return sorted(candidates | best_neighbours(metrics, properties, name, direction))
-
-
-def best_index(metrics: Sequence[Mapping[str, float]], name: str, direction: Best) -> int:
-    """Return the index of the first checkpoint with the best value of a metric; of the last if none has a number."""
-    sign = 1 if direction == "min" else -1
-    values = {
-        index: sign * each[name] for index, each in enumerate(metrics) if not math.isnan(each.get(name, math.nan))
-    }
-    return min(values, key=values.__getitem__, default=len(metrics) - 1)
+def _select_ranked(
+    versions: Sequence[Artifact], older: Collection[int], metric: str, retention: Retention
+) -> tuple[list[Artifact], set[int]]:
+    """Return the versions that compete by a metric, and the ids of the older ones that still await its value."""
+    is_given, expired = metric in retention.keep_best, set(older)
+    # The best of those that name the metric stays, and so the next save finds the metric again.
+    naming = [each for each in versions if metric in saved_keep_best(each)]
+    ranked = list(versions) if is_given else naming
+    unscored = {each.id for each in (ranked if retention.ranks_all else naming) if awaits_score(each, metric)} & expired
+    # A metric that only earlier saves name may be a misspelling, which the training has corrected since.
+    if is_given and not any(metric in each.metrics for each in ranked) and (retention.ranks_all or unscored != expired):
+        raise InvalidValue(
+            f"keep_best= names {metric!r}, but the run has no version of {asset_name_of(versions[0])!r} with that "
+            f"metric, so none was purged. {describe_scoring(metric)}"
+        )
+    return ranked, unscored
 
 
 def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> list[int]:

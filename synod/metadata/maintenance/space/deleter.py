@@ -139,12 +139,13 @@ class Deleter:
     ) -> Deletion:
         """Delete all but the last ``keep`` checkpoints of a run. One with an alias, a stage or a consumer stays too.
 
+        So do the versions that the training's ``keep_best`` spares.
         The checkpoints that a resume has cut off are counted apart: each attempt keeps its last ``keep`` of those.
 
         Args:
             pattern: by default, each file name keeps its last copies. With a glob such as ``epoch-*.pt``, the last of
                 all matching files are kept, and the run's last versions of each matching model.
-            keep_best: as in `Run.log_model`. Files have no metrics, so only models are pruned then.
+            keep_best: further metrics, as in `Run.log_model`. Files have no metrics, so only models are pruned then.
             purge_cut_off: keep none of the checkpoints that a resume has cut off.
 
         Raises:
@@ -160,7 +161,7 @@ class Deleter:
 
         async def select(revision: int) -> list[int]:
             await backend.reader.get(run, at=revision)
-            retention = Retention(count, pattern, directions, purge_cut_off)
+            retention = Retention(count, pattern, directions, purge_cut_off, ranks_all=True)
             return await select_pruned(backend, id_of(run), retention, revision)
 
         policy = await default_policy(backend.db, storage_options)

@@ -44,7 +44,7 @@ from synod.metadata.objects.params import decode_param, write_params
 from synod.metadata.objects.spellings import format_param, parse_param, spelling_of
 from synod.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
 from synod.metadata.runs.lifecycle.editing import ANCESTORS_MAX
-from synod.metadata.runs.scores.version_metrics import output_role
+from synod.metadata.runs.scores.logged_models import output_role
 from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"

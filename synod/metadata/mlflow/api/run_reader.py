@@ -29,7 +29,7 @@ from synod.metadata.model.identifiers import MODEL_PREFIX, PARENT_TAG
 from synod.metadata.objects.params import decode_param
 from synod.metadata.objects.spellings import format_param
 from synod.metadata.objects.tags import decode_tag_pair
-from synod.metadata.runs.scores.version_metrics import output_step
+from synod.metadata.runs.scores.logged_models import output_step
 from synod.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 READ_RUNS: Final = 256

@@ -13,7 +13,7 @@ from synod.metadata.mlflow.importer.experiments import ExperimentImporter
 from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import LOGGED_MODEL_TYPE, EdgeKind
 from synod.metadata.model.identifiers import MODEL_PREFIX
-from synod.metadata.runs.scores.version_metrics import output_role
+from synod.metadata.runs.scores.logged_models import output_role
 
 
 class _Link(NamedTuple):  # its ``repr`` is part of the stored fingerprints of runs

@@ -25,6 +25,7 @@ from synod.metadata.model import (
     MODEL_STAGE_TAG,
     PUBLISHED,
     PURGED,
+    SCORING_PROPERTY,
     AnyObject,
     Artifact,
     Asset,
@@ -206,6 +207,8 @@ class VersionImporter:
         async def build(txn: TransactionBuilder) -> Artifact:
             published = await assets.add_version(txn, await self._registry.models.read_for_update(txn, name))
             custom = fields.get("custom", {})  # the importer is not the author
+            if custom:  # a purged version has none
+                custom = custom | {SCORING_PROPERTY: "open"}
             created = await assets.rewrite(txn, published, **{**fields, "custom": custom, "properties": custom})
             if created.state == PURGED:
                 txn.put(self._keys.tombstone(created.id))

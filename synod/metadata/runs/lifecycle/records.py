@@ -22,7 +22,10 @@ LATER_VALUES_FORMAT: Final = 5
 READINGS_FORMAT: Final = 6
 """The format of a log in which a version has two readings of a metric. An earlier reader would drop one of them."""
 
-FORMATS: Final = (FORMAT, ATTEMPT_FORMAT, MEDIA_FORMAT, RETENTION_FORMAT, LATER_VALUES_FORMAT, READINGS_FORMAT)
+SCORES_FORMAT: Final = 7
+"""The format of a log with ``keep_best=`` and stated scores. An earlier reader would purge a version without one."""
+
+FORMATS: Final = range(FORMAT, SCORES_FORMAT + 1)
 
 ERROR_CHARACTERS_MAX: Final = 2000
 
@@ -182,4 +185,4 @@ class End(msgspec.Struct, frozen=True, array_like=True, tag=5):
     fenced: bool = False
     """The process may have lost its lease and must not reclaim it: publish only if the lease still exists."""
     notes: dict[str, dict[str, float]] = {}
-    """What the run's completion says about its versions (`scores.later_values`)."""
+    """In format 6: what the run's completion says about its versions (`legacy.readings`)."""

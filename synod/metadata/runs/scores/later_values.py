@@ -4,17 +4,15 @@ The upload of those points also leaves a *note* of them in the run's archive, by
 no further round, and works before a version in the background has been registered. The attempt's next version, or its
 end, moves the notes into the versions. Until then readers apply them, so nothing depends on that move.
 
-A note maps subjects to numbers by metric. Release 0.7.0 knows only the first kind of subject, and leaves the others:
+A note maps subjects to numbers by metric. Beside those of `legacy.readings`, the subjects are:
 
 - ``ID``: the values at the step of the version with that external id;
-- ``ID before`` and ``ID after``: its two `readings`;
-- ``ID curves``: its `NEXT_STEP_PROPERTY`, if only a value after the save has shown that;
-- ``model NAME``: the metrics that the run validates before it saves that model. This one stays, for late versions.
+- ``ID disputed``: the metrics that it has lost again (`pairing`);
+- ``ID curves``: its `NEXT_STEP_PROPERTY`, if only a value after the save has shown that.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
@@ -24,10 +22,9 @@ from msgspec.structs import replace
 
 from replica.client import KeyValue
 from synod.metadata.backend import Backend
-from synod.metadata.model import PURGED, Artifact, MetricOrigin, asset_name_of
+from synod.metadata.legacy.readings import MODEL_SUBJECT, with_noted_readings
+from synod.metadata.model import PURGED, Artifact, MetricOrigin, has_stated_scores
 from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY
-from synod.metadata.runs.scores.origins import choose_origins
-from synod.metadata.runs.scores.readings import Readings, choose_metrics, readings_of, with_readings
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import ArchiveSection, EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -39,8 +36,6 @@ MOVED_MAX: Final = 8
 """The versions, and the notes, that one transaction changes beside its own work."""
 
 LOOKED_UP_MAX: Final = 64
-
-_MODEL: Final = "model"
 
 _decode_note: Final = msgspec.msgpack.Decoder(LaterValues).decode
 
@@ -59,10 +54,10 @@ def merge_notes(notes: Iterable[KeyValue]) -> LaterValues:
     return merged
 
 
-def note_readings(notes: LaterValues, external_id: str, name: str, before: float, after: float) -> None:
-    """Add a version's two readings of a metric."""
-    notes.setdefault(f"{external_id} before", {})[name] = before
-    notes.setdefault(f"{external_id} after", {})[name] = after
+def note_disputed(notes: LaterValues, external_id: str, names: Iterable[str]) -> None:
+    """Add that a version has no value of these metrics after all."""
+    for name in names:
+        notes.setdefault(f"{external_id} disputed", {})[name] = 1.0
 
 
 def note_next_step(notes: LaterValues, external_id: str, step: int) -> None:
@@ -70,43 +65,31 @@ def note_next_step(notes: LaterValues, external_id: str, step: int) -> None:
     notes[f"{external_id} curves"] = {NEXT_STEP_PROPERTY: step}
 
 
-def note_validates_first(notes: LaterValues, model: str, names: Iterable[str]) -> None:
-    """Add that the run logs these metrics before it saves the version that they describe."""
-    for name in names:
-        notes.setdefault(f"{_MODEL} {model}", {})[name] = 1.0
-
-
 def _version_of(subject: str) -> str:
     return subject.partition(" ")[0]
-
-
-def finite_or_none(value: float) -> float | None:
-    """Return a value as a property can hold it."""
-    return value if math.isfinite(value) else None  # properties are JSON
 
 
 def with_later_values(version: Artifact, later: LaterValues) -> Artifact:
     """Return a version as it will be stored."""
     if not later or version.state == PURGED:
         return version
-    identity, readings = version.external_id or "", readings_of(version.custom)
-    for name, before in later.get(f"{identity} before", {}).items():
-        readings[name] = Readings(finite_or_none(before), finite_or_none(later[f"{identity} after"][name]))
-    for name in readings.keys() & later.get(f"{_MODEL} {asset_name_of(version)}", {}).keys():
-        readings[name] = readings[name]._replace(validates_first=True)
+    identity = version.external_id or ""
     if steps := later.get(f"{identity} curves"):
         custom = version.custom | {NEXT_STEP_PROPERTY: int(steps[NEXT_STEP_PROPERTY])}
         version = replace(version, custom=custom, properties=custom)
-    if version.metric_origins:  # a version of release 0.8.0 or earlier has none
-        received: dict[str, MetricOrigin] = dict.fromkeys(later.get(identity, ()), "logged")
-        version = replace(version, metric_origins=choose_origins(version.metric_origins | received, readings))
-    metrics = version.metrics | later.get(identity, {})
-    # A version without a copy of the values must stay so, or readers would not look up the others in the curves.
-    return replace(with_readings(version, readings), metrics=metrics and choose_metrics(metrics, readings))
+    received, disputed = later.get(identity, {}), later.get(f"{identity} disputed", {})
+    metrics = {name: value for name, value in (version.metrics | received).items() if name not in disputed}
+    origins: dict[str, MetricOrigin] = version.metric_origins | dict.fromkeys(received, "logged")
+    if has_stated_scores(version):
+        return replace(version, metrics=metrics, metric_origins={name: origins[name] for name in metrics})
+    # A version of release 0.8.0 or earlier has no origins.
+    return with_noted_readings(
+        replace(version, metrics=metrics, metric_origins=version.metric_origins and origins), later
+    )
 
 
 async def store_choice(backend: Backend, run: int, notes: LaterValues, progress: Callable[[], None]) -> None:
-    """Store the reading that a run's end has chosen in its versions, for the calls that read a version alone."""
+    """Store the reading that the end of an old spool has chosen (`legacy.readings`) in its run's versions."""
 
     async def rewrite(ids: Sequence[int], txn: TransactionBuilder) -> None:
         await txn.prefetch(map(backend.keys.object, ids))
@@ -135,7 +118,9 @@ async def move_notes(
     later = dict(carried or {})
     for subject, values in merge_notes(notes).items():
         later[subject] = later.get(subject, {}) | values
-    waiting = [each for each in dict.fromkeys(map(_version_of, later)) if each not in {new, _MODEL}][:LOOKED_UP_MAX]
+    waiting = [each for each in dict.fromkeys(map(_version_of, later)) if each not in {new, MODEL_SUBJECT}][
+        :LOOKED_UP_MAX
+    ]
     await txn.prefetch(map(keys.external, waiting))
     registered = [(each, int(item.value)) for each in waiting if (item := await txn.peek(keys.external(each)))]
     moved = dict(registered[:MOVED_MAX])

@@ -15,10 +15,9 @@ from weakref import WeakSet
 
 from replica.client.errors import Unavailable
 from replica.system.platforms import now
-from synod.metadata.maintenance.space.checkpoints import best_candidates, checkpoint_directory
-from synod.metadata.runs.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
-from synod.metadata.runs.scores.origins import best_measured
-from synod.metadata.runs.scores.stray_values import is_borrowed
+from synod.metadata.maintenance.space.checkpoints import checkpoint_directory
+from synod.metadata.runs.lifecycle.records import MEDIA_FORMAT, SCORES_FORMAT
+from synod.metadata.runs.scores.retention import best_index
 from synod.metadata.tracking.artifacts.file_copies import FileCopies
 from synod.metadata.tracking.artifacts.file_uploader import (
     FileRegistrar,
@@ -29,7 +28,7 @@ from synod.metadata.tracking.artifacts.file_uploader import (
 )
 from synod.metadata.tracking.artifacts.files import StorageUnreachable, UploadFailed
 from synod.metadata.tracking.settings import logger
-from synod.metadata.tracking.spooling.records import Cursor, LoggedFile, model_with_later_values
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
 from synod.metadata.tracking.spooling.spool import Log, LogWriter
 
 BACKLOG_FILES: Final = 2
@@ -62,9 +61,9 @@ class FileQueue:
         self,
         create_log: Callable[[], LogWriter],
         warn_once: Callable[[str, str], None],
-        later_values: Callable[[str], dict[str, dict[str, float]]] = lambda _: {},
+        current_metrics: Callable[[str], dict[str, dict[str, float]]] = lambda _: {},
     ) -> None:
-        self._later_values = later_values
+        self._current_metrics = current_metrics
         self.log: LogWriter | None = None
         self.execute: Callable[[FileWork], None] | None = None
         """Uploads the process's earlier records, and then runs the work. None if the process has no connection."""
@@ -139,7 +138,7 @@ class FileQueue:
         self, log: LogWriter, record: LoggedFile, schedule: _Schedule, failure: UploadFailed | None
     ) -> WaitingFile:
         if record.checkpoint.keep_best:
-            log.require_format(RETENTION_FORMAT)
+            log.require_format(SCORES_FORMAT)
         file = self._enqueue(log, record, schedule)
         if failure is not None:
             file.error, schedule.due_at = str(failure), now() + RETRY_S
@@ -192,15 +191,11 @@ class FileQueue:
         """Return the waiting checkpoints that may be the best."""
         spared = [file for file in series if file.record.checkpoint.is_best][-1:]
         keep_best = {name: best for file in series for name, best in file.record.checkpoint.keep_best.items()}
-        later = self._later_values(model) if keep_best else {}
-        records = [model_with_later_values(file.record, later) for file in series]
-        metrics, properties = [each.checkpoint.metrics for each in records], [each.properties for each in records]
-        origins = [each.checkpoint.origins for each in records]
+        current = self._current_metrics(model) if keep_best else {}
+        metrics = [current.get(file.record.external_id, file.record.checkpoint.metrics) for file in series]
         for name, direction in keep_best.items():
-            spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
-            waiting = [is_borrowed(own, each, name) for own, each in zip(metrics, properties, strict=True)]
-            spared += [series[index] for index in best_candidates(metrics, properties, waiting, name, direction)]
-            spared += [series[index] for index in best_measured(metrics, origins, name, direction)]
+            best = best_index(metrics, name, direction)
+            spared += [file for index, file in enumerate(series) if index == best or name not in metrics[index]]
         return spared
 
     # --------------------------------------------------------------------------------------------------------- waiting

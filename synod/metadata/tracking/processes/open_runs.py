@@ -74,7 +74,7 @@ class OpenRuns:
     def is_left_behind(self, recorder: Recorder) -> bool:
         """Return True if the process, which is exiting, had moved on from a run."""
         self._is_exiting, run = True, self._runs.get(recorder)
-        if run is None or recorder.header.attempt is not None or not recorder.saved.calls.last:
+        if run is None or recorder.header.attempt is not None or not recorder.saved.last:
             return False
         later = (other for other, each in self._runs.copy().items() if each.number >= run.idle_from)
         return run.activity == recorder.activity and any(recorder not in self._ancestors(other) for other in later)

@@ -231,9 +231,7 @@ class Owner:
         if self._timed:
             properties["duration_s"] = round(now() - self._started_at, 3)
         fenced = self.heartbeat.fenced
-        is_keyed = self.recorder.header.attempt is not None
-        notes = self.recorder.saved.completion_notes(is_keyed=is_keyed) if end.state == COMPLETE else {}
-        self.recorder.log.append(replace(end, time_ms=now_ms(), properties=properties, fenced=fenced, notes=notes))
+        self.recorder.log.append(replace(end, time_ms=now_ms(), properties=properties, fenced=fenced))
 
     async def upload_end(self, *, failing: bool = False) -> None:
         """Upload the recorded result. With ``failing``, log errors so as not to mask the application's."""

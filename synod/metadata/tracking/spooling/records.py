@@ -29,7 +29,7 @@ class Points(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=
     versions: dict[str, list[str]] | None = None
     """The names of the values that also belong to versions which were saved at this step, by external id."""
     notes: LaterValues | None = None
-    """What else the call says about those versions, such as their two readings."""
+    """What else the call says about those versions, such as that a value is disputed."""
 
 
 class Params(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -65,7 +65,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     is_best: bool = False
     keep_best: dict[str, Best] = {}
     notes: LaterValues = {}
-    """The readings that this save reveals, of its own version and of earlier ones."""
+    """In format 6: the readings that this save reveals, of its own version and of earlier ones."""
     origins: dict[str, MetricOrigin] = {}
 
 
@@ -175,9 +175,9 @@ def later_values(records: Sequence[Record]) -> LaterValues:
     return later
 
 
-def model_with_later_values(record: LoggedFile, later: LaterValues) -> LoggedFile:
-    """Like `with_later_values`, for a model that is not a version yet."""
-    draft = Artifact(
+def as_version(record: LoggedFile) -> Artifact:
+    """Return a stand-in, with the id 0, for a model that is not a version yet."""
+    return Artifact(
         id=0,
         type=MODEL_TYPE,
         name=f"{record.name}@0",
@@ -187,6 +187,10 @@ def model_with_later_values(record: LoggedFile, later: LaterValues) -> LoggedFil
         metrics=record.checkpoint.metrics,
         metric_origins=record.checkpoint.origins,
     )
-    version = with_later_values(draft, later)
+
+
+def model_with_later_values(record: LoggedFile, later: LaterValues) -> LoggedFile:
+    """Like `with_later_values`, for a model that is not a version yet."""
+    version = with_later_values(as_version(record), later)
     checkpoint = msgspec.structs.replace(record.checkpoint, metrics=version.metrics, origins=version.metric_origins)
     return msgspec.structs.replace(record, properties=version.custom, checkpoint=checkpoint)

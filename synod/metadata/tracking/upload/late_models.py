@@ -17,19 +17,18 @@ from synod.metadata.assets.ordering import AliasChange, Stamp
 from synod.metadata.assets.references import LATEST
 from synod.metadata.backend import Backend
 from synod.metadata.legacy.guesses import guess_alias_change
-from synod.metadata.maintenance.space.checkpoints import best_candidates
 from synod.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.runs.scores.later_values import move_notes
-from synod.metadata.runs.scores.origins import best_measured
+from synod.metadata.runs.scores.retention import awaits_score, find_best
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.settings import logger
-from synod.metadata.tracking.spooling.records import LoggedFile, model_with_later_values
+from synod.metadata.tracking.spooling.records import LoggedFile, as_version, model_with_later_values
 
 LATE_MS: Final = 5000
 """A live run's model that has waited longer than this is late for the changes that were made while it waited."""
@@ -208,16 +207,10 @@ async def _is_best(
     earlier = sum(1 for each in versions if each.position and each.position.attempt_ms <= position.attempt_ms)
     if checkpoint.is_best and not any(version.is_best for version in versions[earlier:]):
         return True
-    metrics = [version.metrics for version in versions]
-    metrics.insert(earlier, checkpoint.metrics)
-    properties = [version.custom for version in versions]
-    properties.insert(earlier, record.properties)
-    origins = [version.metric_origins for version in versions]
-    origins.insert(earlier, checkpoint.origins)
-    waiting = [False] * len(metrics)
+    versions.insert(earlier, own := as_version(record))
     return any(
-        earlier in best_candidates(metrics, properties, waiting, *each) + best_measured(metrics, origins, *each)
-        for each in checkpoint.keep_best.items()
+        awaits_score(own, name) or own.id in find_best(versions, name, direction)
+        for name, direction in checkpoint.keep_best.items()
     )
 
 

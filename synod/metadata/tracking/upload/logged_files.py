@@ -134,9 +134,7 @@ class FileWriter:
             own = [output for output in outputs if bool(output.asset) == record.model]
             own = await without_cut_off(backend, run, own, revision)
             retention = Retention(record.keep, record.pattern, record.checkpoint.keep_best)
-            ids = await read_superseded(
-                backend, run, own, retention, revision, warn=self._run.shared.warn_once, as_saved=True
-            )
+            ids = await read_superseded(backend, run, own, retention, revision, warn=self._run.shared.warn_once)
             protected = {output.id for output in own if self._outputs.is_protected(output)}
             return [identity for identity in ids if identity not in protected]
 

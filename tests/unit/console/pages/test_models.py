@@ -42,7 +42,7 @@ async def test_the_pages_show_versions_stages_aliases_and_the_producing_run(cons
         assert text in listing.text
     assert names_in(page) == ["v2", "v1"]
     assert re.findall(r"<option selected>(\w+)", page.text) == ["None", "Production"]
-    assert page.text.count(">trainer</a>") == page.text.count(">0.875</td>") == 2
+    assert page.text.count(">trainer</a>") == page.text.count("run's last: 0.875") == 2
     assert "a b" not in names_in(await console.get("/experiments"))
     await call(console, "registered-models/delete", "DELETE", name="a b")
     assert names_in(await console.get("/models")) == []
@@ -82,7 +82,7 @@ async def test_the_history_page_rolls_back_only_what_it_showed(console, versions
 
 
 @pytest.mark.parametrize("known", ["time", "step", "own metrics"])
-async def test_versions_that_mlflow_registers_later_show_their_own_metrics(console, known):
+async def test_versions_that_mlflow_registers_later_show_only_their_own_metrics(console, known):
     run_id = (await call(console, "runs/create", experiment_id="0"))["run"]["info"]["run_id"]
     await call(console, "registered-models/create", name="net")
     models = []
@@ -101,6 +101,10 @@ async def test_versions_that_mlflow_registers_later_show_their_own_metrics(conso
     for model_id in models:
         await call(console, "model-versions/create", name="net", source=f"models:/{model_id}", model_id=model_id)
     page = await console.get("/models?name=net&order=metrics.val_loss")
+    if known != "own metrics":
+        assert "so they come last: net@1, net@2, net@3" in page.text
+        assert page.text.count("run's last: 9.875") == 3
+        return
     assert names_in(page) == ["v2", "v1", "v3"]
     assert re.findall(r'class="number">([\d.]+)<', page.text) == ["2", "0.125", "1", "0.375", "3", "9.875"]
     assert names_in(await console.get("/models?name=net&order=-step")) == ["v3", "v2", "v1"]
@@ -120,7 +124,7 @@ async def test_a_versions_page_begins_with_its_aliases_metrics_and_run(console, 
     (tmp_path / "weights").write_text("weights")
     async with console.md.execution("synod.run", name="baseline") as run:
         await run.log(0, {"accuracy": 0.9})
-        version = await run.log_model(tmp_path / "weights", "net", aliases="best")
+        version = await run.log_model(tmp_path / "weights", "net", step=0, aliases="best")
     page = (await console.get(f"/artifacts/{version.id}")).text
     texts = ["net@best", "accuracy", "baseline", "<dt>Created", "<h2>Tags", version.digest]
     assert sorted(texts, key=page.index) == texts

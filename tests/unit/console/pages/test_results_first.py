@@ -9,6 +9,7 @@ import pytest
 
 from synod.console.pages import models, run_list
 from synod.metadata.metrics.ranking import best_direction, rank_metrics
+from synod.metadata.tracking.saved_versions import SavedVersions
 from tests.support.space import log_model
 from tests.unit.console.editing.deletion_support import api, root  # noqa: F401 - a fixture
 from tests.unit.console.pages.results_first_support import COUNTERS, RESULTS
@@ -96,8 +97,10 @@ async def test_a_model_shows_the_aliases_of_other_pages_and_marks_inferred_value
     async with console.md.execution("synod.run") as run:
         await log_model(run, b"", metrics={"acc": 0}, aliases="production")
         await run.log(0, {"acc": 1})
-        for step in (0, 1):
-            await log_model(run, b"", step=step)
+        await log_model(run, b"", step=0)
+        # An earlier release recorded no scoring.
+        monkeypatch.setattr(SavedVersions, "add", lambda _self, _model, _id, checkpoint, _given: (checkpoint, {}))
+        await log_model(run, b"", step=1)
     for query in ("", "?order=-metrics.acc"):
         page = (await console.get(f"/models/net{query}")).text
         assert ("<b>@production</b>" in page, page.count("<td data-inferred")) == (True, 1)

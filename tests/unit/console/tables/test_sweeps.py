@@ -156,6 +156,6 @@ async def test_sorting_a_runs_models_finds_the_best_beyond_those_listed(console,
     async with console.md.execution("synod.run") as run:
         for step, loss in enumerate((0.1, 9.0, 5.0)):
             await run.log(step, {"loss": loss})
-            await run.log_model(weights, "net")
+            await run.log_model(weights, "net", step=step)
     assert names_in(await console.get(f"/runs/{run.id}")) == ["net@3", "net@2"]
     assert names_in(await console.get(f"/runs/{run.id}?order=metrics.loss")) == ["net@1", "net@3"]

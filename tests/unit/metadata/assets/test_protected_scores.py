@@ -1,4 +1,4 @@
-"""A protected version, which readers take from its pin, keeps the scores that it reads from its run."""
+"""A protected version, which readers take from its pin, keeps the scores that were logged after its save."""
 
 from types import SimpleNamespace
 from unittest.mock import MagicMock
@@ -16,9 +16,9 @@ def trained(tmp_path, monkeypatch):
     (weights := tmp_path / "weights").write_text("weights")
     with synod.connect(f"file:{tmp_path}/store") as store:
         with synod.start_run(endpoints=store.url) as run:
+            run.log_model(weights, "net", step=1, aliases="production")
             for step in (1, 2):
                 run.log_metrics({"acc": step / 4}, step=step)
-            run.log_model(weights, "net", step=1, aliases="production")
         (md := synod.Metadata(store)).protect("production")
         yield SimpleNamespace(md=md, run=run.id)
 

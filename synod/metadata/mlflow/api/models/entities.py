@@ -30,6 +30,8 @@ class ModelVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     run_link: str | None = None
     tags: list[Pair] = []
     aliases: list[str] = []
+    model_metrics: list[Metric] = []
+    """Only the route that gets one version reads them."""
 
 
 class Alias(msgspec.Struct, frozen=True):

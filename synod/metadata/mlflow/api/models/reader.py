@@ -11,6 +11,7 @@ from synod.metadata.assets.models import ModelHead
 from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.stages import ACTIVE_STAGES, STAGES
 from synod.metadata.backend import Backend
+from synod.metadata.mlflow.api.entities import Metric, json_number
 from synod.metadata.mlflow.api.errors import invalid, not_found
 from synod.metadata.mlflow.api.models import mapping
 from synod.metadata.mlflow.api.models.entities import Alias, ModelVersion, RegisteredModel
@@ -29,6 +30,7 @@ from synod.metadata.model import (
 from synod.metadata.model.homes import choose_home
 from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.file_paths import PINNED, is_pinned, parse_path
 from synod.metadata.storage.keys import EdgeCode
@@ -43,7 +45,7 @@ class RegistryReader:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self.locations = locations
         self._models, self._assets = backend.models, backend.assets
-        self._pins = backend.db.pins
+        self._pins, self._scores = backend.db.pins, VersionMetrics(backend)
 
     async def model(self, name: str, at: int | None = None) -> RegisteredModel:
         """Return a registered model. Raises `MlflowError`."""
@@ -65,6 +67,18 @@ class RegistryReader:
         revision = await self._db.at(at)
         asset, version = await self.find_version(name, number, revision)
         return (await self._with_aliases(asset, [version], revision))[0]
+
+    async def scored_version(self, name: str, number: str) -> ModelVersion:
+        """Like `version`, with its metrics."""
+        revision = await self._db.revision()
+        asset, version = await self.find_version(name, number, revision)
+        (found,), (scored,) = await asyncio.gather(
+            self._with_aliases(asset, [version], revision), self._scores.with_metrics([version], revision)
+        )
+        metrics = [
+            Metric(key, json_number(value), scored.create_time_ms, scored.step) for key, value in scored.metrics.items()
+        ]
+        return replace(found, model_metrics=metrics)
 
     async def version_by_alias(self, name: str, alias: str, at: int | None = None) -> ModelVersion:
         """Return the version that an alias, or ``latest``, points at. Raises `MlflowError`."""

@@ -21,10 +21,11 @@ from synod.metadata.mlflow.api.models.reader import RegistryReader
 from synod.metadata.mlflow.api.models.registered import RegisteredModelStore
 from synod.metadata.mlflow.api.models.sources import Source, SourceResolver, prompt_source
 from synod.metadata.mlflow.api.runs import RunStore
-from synod.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
+from synod.metadata.model import DESCRIPTION_TAG, DETAILS_PROPERTY, Artifact, Asset, now_ms
 from synod.metadata.model.errors import Referenced
 from synod.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from synod.metadata.runs.lifecycle.belongings import read_copied_dependencies
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 
@@ -85,7 +86,10 @@ class ModelVersionStore:
             if found.original is not None:
                 edge = await txn.peek(self._keys.edge_at(run.id, EdgeCode.OUTPUTS, found.original.id)) if run else None
                 run = run if edge else None  # otherwise it only has the id of the original's run
-                files = self._models.share_files(txn, found.original, edge.value.decode() if edge else "")
+                original = found.original
+                if original.metrics or DETAILS_PROPERTY not in original.custom:  # or both read one logged model
+                    (original,) = await VersionMetrics(self._backend).with_metrics([original], txn.revision)
+                files = self._models.share_files(txn, original, edge.value.decode() if edge else "")
             else:
                 files = await find_files(txn, found) if find_files else VersionFiles(found.files)
             storage = files.storage_location or found.storage_location

@@ -8,7 +8,6 @@ import synod
 from synod.metadata.tracking.artifacts.files import StorageUnreachable
 from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.runs.scores.best_checkpoint_support import BEST, command, contents, save, where
-from tests.unit.metadata.tracking.artifacts.checkpoint_order_support import next_millisecond
 
 __all__ = ["save"]
 
@@ -30,148 +29,70 @@ def test_at_the_same_step_the_best_of_the_curve_is_spared_and_first(job, save, c
             run.log({"train": epoch}, step=epoch)
             if is_before := order == "validate first" or (order == "either" and rng.random() < 0.5):
                 run.log({"val": loss}, step=epoch)
-            save(run, epoch, **BEST, **WAYS[way])
+            save(run, epoch, step=epoch, **BEST, **WAYS[way])
             if not is_before:
                 run.log({"val": loss}, step=epoch)
     assert not job.sync()
     assert contents(job, order_by="metrics.val") == [losses.index(0.1), 4]
     assert job.md.resolve("net").metrics == {"train": 4, "val": 0.9}
-    assert "both candidates" not in caplog.text
+    assert "until they have" not in caplog.text
 
 
 @pytest.mark.parametrize("offline", [False, True])
-@pytest.mark.parametrize("steps", ["default", "epochs and batches", "after a check"])
-def test_at_other_steps_both_candidates_stay_with_one_warning(job, save, caplog, steps, offline):
+def test_without_steps_no_version_is_purged_until_it_has_a_score(job, save, caplog, offline):
     with job.start(offline=offline) as run:
-        if steps == "after a check":
-            run.log({"val": 5.0})
-        for epoch, loss in enumerate((*LOSSES, 0.8)):
-            by_epoch = steps == "epochs and batches"
-            run.log({"train": epoch}, step=2 * epoch + 1 if by_epoch else None)
-            save(run, epoch, **BEST)
-            run.log({"val": loss}, step=epoch if by_epoch else None)
-    assert not job.sync()
-    job.md.prune(job.run, 1, pattern="net", keep_best={"val": "min"})
-    assert contents(job) == [1, 2, 4]
-    (warning,) = [record.getMessage() for record in caplog.records if "both candidates" in record.getMessage()]
-    assert all(word in warning for word in ("'val'", "step=", "metrics="))
-
-
-@pytest.mark.parametrize(("best", "offline"), [(0, False), (1, True)])
-def test_a_save_one_step_after_its_validation_keeps_the_best_and_warns(job, save, caplog, best, offline):
-    with job.start(step=0, offline=offline) as run:
-        for epoch, loss in enumerate((0.9, 0.8, 0.5, 0.7)):
-            run.log({"train": epoch}, step=epoch)
-            run.log({"val": 0.1 if epoch == best else loss}, step=epoch)
-            save(run, epoch, step=epoch + 1, **BEST)
-    assert not job.sync()
-    job.md.prune(job.run, 1, pattern="net", keep_best={"val": "min"})
-    assert contents(job) == [0, 1, 3]
-    assert caplog.text.count("both candidates") == 1
-
-
-@pytest.mark.parametrize("step", ["epoch", "default"])
-def test_saves_without_a_step_ahead_of_each_log_keep_the_best_and_warn_before_any_purge(job, save, caplog, step):
-    with job.start() as run:
-        for epoch, loss in enumerate((*LOSSES, 0.8)):
-            save(run, epoch, **BEST)
-            assert caplog.text.count("both candidates") == (epoch > 0)
-            run.log({"train": epoch, "val": loss}, step=epoch if step == "epoch" else None)
-    assert contents(job) == [1, 2, 4]
-
-
-@pytest.mark.parametrize("batches", [1, 2])
-def test_a_save_of_the_initial_weights_needs_no_warning_after_batches_or_with_steps(job, save, caplog, batches):
-    with job.start() as run:
-        save(run, "initial", **BEST)
+        run.log({"val": 2.0})
         for epoch, loss in enumerate(LOSSES):
-            for batch in range(batches):
-                run.log({"train": epoch}, step=(step := batches * epoch + batch))
-            run.log({"val": loss}, step=step)
-            save(run, epoch, **BEST, step=step if batches == 1 else None)
-    assert contents(job) == [1, 3]
-    assert "both candidates" not in caplog.text
-
-
-def test_at_other_steps_the_last_version_before_a_requeue_stays(job, save):
-    for losses in ((0.9, 0.8, 0.1), (0.5, 0.6, 0.7)):
-        run = job.start()
-        for loss in losses:
-            run.log({"train": loss})
-            save(run, loss, **BEST)
+            save(run, epoch, **BEST)
             run.log({"val": loss})
-        run.finish(PREEMPTED)
-    assert contents(job) == [0.1, 0.5, 0.6, 0.7]
+    assert not job.sync()
+    assert [each.metrics for each in job.md.model_versions("net")] == [{}] * 4
+    (warning,) = (text for text in caplog.messages if "log_model" in text)
+    assert "metrics={'val': VALUE}" in warning
+    with pytest.raises(synod.MetadataError, match=r"metrics=\{'val': VALUE\}.*'-run.metrics.val'"):
+        contents(job, order_by="-metrics.val")
+    for number, loss in enumerate(LOSSES[:3], 1):
+        job.md.log_metrics(f"net@{number}", {"val": [(0, loss)]})
+    job.md.prune(job.run, pattern="net")
+    assert contents(job, order_by="metrics.val") == [1, 3]
+    assert "These versions have no 'val', so they come last: net@4" in caplog.text
 
 
-@pytest.mark.parametrize("validator", ["another rank", "an evaluation job"])
-def test_the_best_by_the_values_of_another_process_stays_with_one_warning(job, save, caplog, validator):
-    run = job.start(rank=0, attempt="first")
-    run.log({"val": 5.0}, step=0)
-    other = job.start(rank=1, attempt="first") if validator == "another rank" else synod.get_run(run.id, **where(job))
-    for step, loss in enumerate(LOSSES, 1):
-        run.log({"train": step}, step=step)
-        save(run, step, **BEST)
-        next_millisecond()
-        other.log({"val": loss}, step=step)
-        if validator == "another rank":
-            other.flush()
-    assert contents(job) == [1, 2, 4]  # the first has the best value of its own process
-    assert caplog.text.count("from a later attempt or another process") == 1
-
-
-def test_validation_by_epoch_does_not_reach_the_version_of_that_batch(job, save, caplog):
+@pytest.mark.parametrize("options", [{"keep": 1}, BEST | {"metrics": {"train": 0}}])
+def test_keep_purges_an_unscored_version_that_does_not_await_a_score(job, save, options):
     with job.start() as run:
-        for epoch, loss in enumerate((0.1, 0.9, 0.8, 0.7)):
-            run.log({"train": epoch}, step=2 * epoch + 2)
-            run.log({"val": loss}, step=epoch)
-            save(run, epoch, step=2 * epoch + 2, **BEST)
-    assert [(each.step, each.metrics["val"]) for each in job.md.model_versions("net")] == [(2, 0.1), (8, 0.7)]
-    assert "both candidates" not in caplog.text
+        save(run, "best", metrics={"val": 0.1}, **BEST)
+        save(run, "periodic", **options)
+        save(run, "last", metrics={"val": 0.5}, **BEST)
+    assert contents(job) == ["best", "last"]
 
 
-@pytest.mark.parametrize("saves_first", [False, True])
-def test_trials_that_count_the_same_steps_again_leave_earlier_versions_their_values(job, save, saves_first):
+@pytest.mark.parametrize("call", ["prune", "gc"])
+def test_prune_and_gc_spare_what_the_training_has_chosen(job, save, call):
     with job.start() as run:
-        for trial, loss in enumerate(LOSSES):
-            run.log({"train": trial}, step=0)
-            run.log({"train": trial} if saves_first else {"train": trial, "val": loss + 1}, step=1)
-            save(run, trial, **BEST)
-            run.log({"val": loss}, step=1)
-    ranked = job.md.model_versions("net", order_by="metrics.val")
-    assert [(each.custom["content"], each.metrics) for each in ranked] == [
-        (1, {"train": 1, "val": 0.1}),
-        (3, {"train": 3, "val": 0.7}),
-    ]
+        for epoch, loss in enumerate(LOSSES):
+            save(run, epoch, metrics={"val": loss}, keep=3, keep_best={"val": "min"})
+    job.md.prune(job.run, pattern="net") if call == "prune" else job.md.gc(keep_checkpoints=1, pattern="net")
+    assert contents(job) == [1, 3]
 
 
-@pytest.mark.parametrize("saves_first", [False, True])
-def test_trials_that_never_leave_one_step_keep_the_best(job, save, caplog, saves_first):
-    with job.start() as run:
-        for trial, loss in enumerate(LOSSES):
-            run.log({"train": trial} if saves_first else {"val": loss}, step=0)
-            save(run, trial, **BEST)
-            if saves_first:
-                run.log({"val": loss}, step=0)
-    assert (1 in contents(job), caplog.text.count("a step= of its own")) == (True, not saves_first)
-
-
-def test_saves_between_validations_need_no_warning(job, save, caplog):
-    with job.start() as run:
-        for step in range(1, 7):
-            run.log({"train": step}, step=step)
-            if step % 3 == 0:
-                run.log({"val": step}, step=step)
-            save(run, step, **BEST)
-    assert contents(job) == [3, 6]
-    assert "both candidates" not in caplog.text
+def test_versions_can_be_ordered_by_the_last_values_of_their_runs(job, save):
+    for name, acc in (("good", 0.9), ("bad", 0.5)):
+        with job.start(key=name) as run:
+            save(run, f"early {name}")
+            save(run, name)
+            run.log({"acc": acc})
+    assert contents(job, order_by="-run.metrics.acc") == ["good", "early good", "bad", "early bad"]
+    assert not command(job, "versions", "net", "--order-by", "run.metrics.acc").exit_code
+    with pytest.raises(synod.MetadataError, match="no run of these versions has the metric 'f1'"):
+        contents(job, order_by="run.metrics.f1")
 
 
 def test_a_validation_that_lags_reaches_its_version_also_in_a_backup_of_the_live_run(job, save, tmp_path):
     run = job.start()
     for step in range(3):
         run.log({"train": step}, step=step)
-        save(run, step)
+        save(run, step, step=step)
     for step, loss in enumerate(LOSSES[:3]):
         run.log({"val": loss}, step=step)
     run.flush()
@@ -184,11 +105,12 @@ def test_a_validation_that_lags_reaches_its_version_also_in_a_backup_of_the_live
 def test_the_callers_values_take_precedence_then_and_later(job, save):
     with job.start() as run:
         run.log({"train": 1}, step=0)
-        given = save(run, "given", metrics={"val": 0.3})
-        scored = save(run, "scored")
-        partial = save(run, "partial", metrics={"train": 2}, keep=9, keep_best={"val": "min"})
+        given = save(run, "given", step=0, metrics={"val": 0.3})
+        scored = save(run, "scored", step=0)
         job.md.log_metrics(scored, {"val": [(0, 0.8), (1, 0.2)]})
         run.log({"val": 0.9, "test": 0.5}, step=0)
+        partial = save(run, "partial", step=1, metrics={"train": 2}, keep=9, keep_best={"val": "min"})
+        run.log({"val": 0.9, "test": 0.5}, step=1)
     assert [(each.id, each.metrics) for each in job.md.model_versions("net", order_by="metrics.val")] == [
         (scored.id, {"train": 1, "val": 0.2, "test": 0.5}),
         (given.id, {"val": 0.3}),
@@ -200,13 +122,13 @@ def test_a_value_for_a_version_takes_no_further_round(job, save):
     run, rounds = job.start(), []
     for step in range(2):
         run.log({"train": step}, step=2 * step)
-        save(run, step)
+        save(run, step, step=2 * step)
         before = job.md.revision()
         run.log({"val": 0.5}, step=3 * step)  # only the first is at its version's step
         run.flush()
         rounds.append(job.md.revision() - before)
     assert rounds == [1, 1]
-    assert [each.metrics.get("val") for each in job.md.model_versions("net")] == [0.5, 0.5]
+    assert [each.metrics.get("val") for each in job.md.model_versions("net")] == [0.5, None]
 
 
 def test_an_outage_of_the_storage_does_not_drop_a_best_that_was_validated_later(job, save, monkeypatch):
@@ -217,7 +139,7 @@ def test_an_outage_of_the_storage_does_not_drop_a_best_that_was_validated_later(
         outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for epoch, loss in enumerate(LOSSES):
             run.log({"train": epoch}, step=epoch)
-            save(run, epoch, **BEST, background=True)
+            save(run, epoch, step=epoch, **BEST, background=True)
             run._started._recorder.files.wait()
             run.log({"val": loss}, step=epoch)
     assert contents(job, order_by="metrics.val") == [1, 3]
@@ -238,7 +160,7 @@ def test_a_save_that_does_not_repeat_keep_best_spares_the_best(job, save, monkey
                 run.finish(PREEMPTED)
                 run = job.start(step=epoch)
             run.log({"val": loss, "acc": epoch}, step=epoch)
-            save(run, epoch, **(BEST if epoch < 3 else {"keep": 1, **later}), background=way == "outage")
+            save(run, epoch, step=epoch, **(BEST if epoch < 3 else {"keep": 1, **later}), background=way == "outage")
             run._started._recorder.files.wait()
     run.finish(None)
     assert contents(job) == [1, 4]
@@ -248,7 +170,7 @@ def train(job, save, name, steps, *, loss=1.0, keep=2, **options):
     run = job.start(name=name, step=steps[0], params={"arch": name}, **options)
     for step in steps:
         run.log({"val": loss / (step + 1)}, step=step)
-        save(run, f"{name} {step}", keep=keep)
+        save(run, f"{name} {step}", step=step, keep=keep)
     run.finish(PREEMPTED)
 
 

@@ -12,6 +12,7 @@ from synod.metadata.model import now_ms
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.artifacts.files import StorageUnreachable
+from synod.metadata.tracking.saved_versions import SavedVersions
 from synod.metadata.tracking.upload.late_models import OutputRegistrar
 from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.tracking.artifacts.checkpoint_order_support import next_millisecond
@@ -32,7 +33,7 @@ def weights(tmp_path):
 def train(run, weights, **options):
     for loss in LOSSES:
         run.log({"val/loss": loss})
-        run.log_model(weights, "net", **options)
+        run.log_model(weights, "net", metrics={"val/loss": loss}, **options)
     return run
 
 
@@ -50,20 +51,24 @@ def test_versions_have_the_values_of_their_time_and_sort_by_them(job, weights, t
     job.md.backup(tmp_path / "backup")
     (copy := synod.Metadata(job.store, prefix=f"copy-{job.prefix}")).restore(tmp_path / "backup")
     version = copy.resolve("net@2")
-    assert (version.step, version.metrics, list(version.properties)) == (1, {"val/loss": 0.125}, ["synod.content"])
+    assert (version.step, version.metrics, sorted(version.properties)) == (
+        1,
+        {"val/loss": 0.125},
+        ["synod.content", "synod.scoring"],
+    )
     with pytest.raises(InvalidValue, match="they have val/loss"):
         steps(job, order_by="metrics.loss")
 
 
-def test_the_callers_step_and_metrics_count_and_an_earlier_step_has_its_own(job, weights):
+def test_the_callers_step_and_metrics_count_and_a_default_step_gives_no_value(job, weights):
     with job.start() as run:
         for loss in (3.0, 2.0, 1.0):
             run.log({"loss": loss})
         run.log_model(weights, "net", step=7, metrics={"test": {"acc": 1}, "note": "good"})
-        run.log_model(weights, "net", step=1)
+        run.log_model(weights, "net", step=2)
     assert [(each.step, each.metrics) for each in job.md.model_versions(run=job.run)] == [
         (7, {"test.acc": 1.0}),
-        (1, {"loss": 2.0}),
+        (2, {}),
     ]
 
 
@@ -80,6 +85,7 @@ def test_older_versions_show_only_what_can_be_derived(job, weights, monkeypatch,
         return {}
 
     monkeypatch.setattr(OutputRegistrar, "_read_fields", nothing)
+    monkeypatch.setattr(SavedVersions, "add", lambda _self, _model, _id, checkpoint, _given: (checkpoint, {}))
     with job.start(offline=offline) as run:
         for step in range(3):
             run.log({"loss": step})
@@ -119,8 +125,8 @@ def test_an_outage_of_the_storage_does_not_drop_the_best(job, weights, monkeypat
     with job.start() as run, monkeypatch.context() as outage:
         outage.setattr("synod.metadata.tracking.artifacts.files._upload", fail)
         for step, loss in enumerate(LOSSES):
-            run.log({"loss": loss})
-            run.log_model(weights, "net", keep=1, keep_best={"loss": "min"}, best=not step, background=True)
+            run.log({"loss": loss}, step=step)
+            run.log_model(weights, "net", step=step, keep=1, keep_best={"loss": "min"}, best=not step, background=True)
             run._started._recorder.files.wait()
         assert len(run._started._recorder.files) == 3
     assert steps(job) == [0, 1, 4]

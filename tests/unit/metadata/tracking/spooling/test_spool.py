@@ -19,6 +19,7 @@ from synod.metadata.runs.lifecycle.records import (
     MEDIA_FORMAT,
     READINGS_FORMAT,
     RETENTION_FORMAT,
+    SCORES_FORMAT,
     Begin,
     End,
     Header,
@@ -240,5 +241,7 @@ async def test_the_sample_of_every_spool_format_uploads_whole(tmp_path, number):
         if number >= RETENTION_FORMAT:  # from the next format on, its loss was logged after the model
             model = await md.resolve("classifier")
             assert (model.step, model.metrics, model.is_best) == (1, {"loss": 0.5}, True)
-        if number >= READINGS_FORMAT:
+        if number >= SCORES_FORMAT:
+            assert [each.metrics.get("val") for each in await md.model_versions("disputed")] == [None, 0.2, 0.7]
+        elif number == READINGS_FORMAT:
             assert [each.metrics["val"] for each in await md.model_versions("ahead")] == [0.2, 0.7]

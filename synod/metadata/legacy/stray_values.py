@@ -1,18 +1,23 @@
-"""The values of a ``keep_best`` metric that no version has received, as retention finds them in the run's curve.
+"""The values of a ``keep_best`` metric that no version of a release up to 0.11.0 has received, from the run's curve.
 
-`scores.keep_best_check` states the rule: a stray value may belong to any version that is waiting for its own. A
-process can apply that only to what it has logged itself. A later attempt, another rank or an evaluation job may
-validate a version too, so each version records that it was saved without its own value, and the curve has the rest.
+Such a *stray* value may belong to any version that was saved with an earlier, *borrowed* value instead of its own.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from synod.metadata.backend import Backend
-from synod.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY, Artifact, Best, Point
+from synod.metadata.metrics.series import SeriesReader
+from synod.metadata.model import RESERVED, Artifact, Best, Point
+
+BORROWED_PROPERTY: Final = RESERVED + "borrowed"
+"""The custom property of a version with the ``keep_best`` metrics for which it was saved without its own value, each
+with the earlier value that it started with, or None."""
+
+UNALIGNED_PROPERTY: Final = RESERVED + "unaligned"
+"""The custom property of a version with the names of those of its metrics that may describe the version before it."""
 
 
 class StrayValues(NamedTuple):
@@ -20,10 +25,11 @@ class StrayValues(NamedTuple):
 
     waiting: set[int]
     """Those that do not have their own value."""
-    doubtful: set[int]
-    """Those of them after which a stray value was logged."""
     best: int | None
     """The one of those that the best value of the curve is most likely to describe."""
+
+
+NO_STRAYS: Final = StrayValues(set(), None)
 
 
 def is_borrowed(metrics: Mapping[str, float], properties: Mapping[str, Any], name: str) -> bool:
@@ -40,13 +46,13 @@ def is_unaligned(version: Artifact, name: str) -> bool:
 
 
 async def read_stray_values(
-    backend: Backend, run: int, versions: Sequence[Artifact], name: str, direction: Best, *, revision: int
+    series: SeriesReader, run: int, versions: Sequence[Artifact], name: str, direction: Best, *, revision: int
 ) -> StrayValues:
     """Compare versions, oldest first, with the run's curve. Pass those that store no metrics as stored."""
     unsure = [each for each in versions if each.position and is_borrowed(each.metrics, each.custom, name)]
     if not unsure:
-        return StrayValues(set(), set(), None)
-    points = [point async for batch in backend.series.batches(run, name, revision) for point in batch]
+        return NO_STRAYS
+    points = [point async for batch in series.batches(run, name, revision) for point in batch]
     # Its own value may equal the borrowed one. A version without a copy has whatever the curve has at its step.
     logged, steps = {(point.step, point.value) for point in points}, {point.step for point in points}
     waiting = [
@@ -64,7 +70,7 @@ async def read_stray_values(
     numbers = [point for point in points if not math.isnan(point.value)]
     best = min(numbers, key=lambda point: sign * point.value, default=None)
     likely = _find_likely_owner(best, versions, name) if best is not None and best in strays else None
-    return StrayValues(waiting_ids, doubtful, likely if likely in doubtful else None)
+    return StrayValues(waiting_ids, likely if likely in doubtful else None)
 
 
 def _find_likely_owner(point: Point, versions: Sequence[Artifact], name: str) -> int | None:

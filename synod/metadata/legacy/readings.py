@@ -1,21 +1,29 @@
-"""The two readings of a version whose metric was logged both before and after its save. No I/O.
+"""The two readings that releases up to 0.11.0 recorded for a metric that was logged before and after a save. No I/O.
 
 "Validate 0, save 1, validate 1" begins a loop that validates and then saves one step ahead, and also one that saves
-first after a baseline. Such a version records both values (`scores.attribution`). One of them is shown and orders
-the versions. That choice may be wrong, so **retention spares the best version of each reading**, and ordering warns.
+first after a baseline. Such a version has both values, and shows one of them. That choice may be wrong, so retention
+spares the best version of each reading, and ordering warns.
+
+Their spools carry readings as notes (`scores.later_values`), with these subjects:
+
+- ``ID before`` and ``ID after``: the two readings of the version with that external id;
+- ``model NAME``: the metrics that the run validates before it saves that model. This one stays, for late versions.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from synod.metadata.model import RESERVED, Artifact
+from synod.metadata.model import RESERVED, Artifact, MetricOrigin, asset_name_of
 
 READINGS_PROPERTY: Final = RESERVED + "readings"
 """The custom property of a version with the `Readings` of each metric that has two."""
+
+MODEL_SUBJECT: Final = "model"
 
 
 class Readings(NamedTuple):
@@ -47,6 +55,36 @@ def choose_metrics(metrics: Mapping[str, float], readings: Mapping[str, Readings
     """Return the metrics that a version shows, given its last values up to and at its step."""
     chosen = {**metrics, **{name: each.before for name, each in readings.items() if each.validates_first}}
     return {name: value for name, value in chosen.items() if value is not None}
+
+
+def choose_origins(origins: Mapping[str, MetricOrigin], readings: Mapping[str, Readings]) -> dict[str, MetricOrigin]:
+    """Return the origins of the values that `choose_metrics` shows. Choosing the earlier reading is an inference."""
+    chosen = dict(origins)
+    for name, each in readings.items():
+        if each.validates_first and each.before is None:
+            chosen.pop(name, None)
+        elif each.validates_first:
+            chosen[name] = "inferred"
+    return chosen
+
+
+def with_noted_readings(version: Artifact, notes: Mapping[str, Mapping[str, float]]) -> Artifact:
+    """Return a version with the readings in its run's notes, and with the values that follow from them."""
+    identity, readings = version.external_id or "", readings_of(version.custom)
+    for name, before in notes.get(f"{identity} before", {}).items():
+        readings[name] = Readings(_finite_or_none(before), _finite_or_none(notes[f"{identity} after"][name]))
+    for name in readings.keys() & notes.get(f"{MODEL_SUBJECT} {asset_name_of(version)}", {}).keys():
+        readings[name] = readings[name]._replace(validates_first=True)
+    # A version without a copy of the values must stay so, or readers would not look up the others in the curves.
+    return msgspec.structs.replace(
+        with_readings(version, readings),
+        metrics=version.metrics and choose_metrics(version.metrics, readings),
+        metric_origins=version.metric_origins and choose_origins(version.metric_origins, readings),
+    )
+
+
+def _finite_or_none(value: float) -> float | None:
+    return value if math.isfinite(value) else None  # properties are JSON
 
 
 def possible_values(

@@ -1,8 +1,7 @@
-"""The values that were logged between two saves, where their steps do not prove whose they are. No I/O.
+"""The values between two saves that releases up to 0.11.0 recorded, if no step proved whose they are. No I/O.
 
 The first value of such an *interval* may describe the version before it, and the last one the version after it. The
-later version records both when it is saved, which is before retention can purge the earlier one. They change no
-version's metrics: retention merely spares the versions on both sides of the best.
+later version has both. They change no metric: retention merely spares the versions on both sides of the best.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from synod.metadata.legacy.readings import readings_of
 from synod.metadata.model import RESERVED, Artifact, Best
-from synod.metadata.runs.scores.readings import readings_of
 
 INTERVALS_PROPERTY: Final = RESERVED + "intervals"
 """The custom property of a version with the `Interval` before its save, by metric."""
