@@ -20,6 +20,7 @@ from synod.metadata.maintenance.space.reports import Deletion, describe_deletion
 from synod.metadata.metrics.series import SeriesReader
 from synod.metadata.query.rendering.graphs import NoGraphviz, dot, svg, tree
 from synod.metadata.runs.lifecycle.trash import set_experiment_deleted
+from synod.metadata.tracking.saved_versions import SavedVersions
 from tests.support.replica_process import replica_process
 from tests.unit.metadata.mlflow.importer.mlflow_sources import database as mlflow_database
 
@@ -340,9 +341,11 @@ def test_all_commands_agree_on_the_metrics_of_a_version(run: Run, models: tuple[
     assert f" --at {revision} prints" in run("metrics", "net@3", "--at", str(revision), *models)
 
 
-def test_a_listing_reads_curves_only_up_to_its_versions(
+def test_a_listing_reads_curves_only_up_to_its_old_versions(
     run: Run, endpoint: str, models: tuple[str, str], tmp_path, monkeypatch
 ) -> None:
+    # An earlier release recorded no scoring.
+    monkeypatch.setattr(SavedVersions, "add", lambda _self, _model, _id, checkpoint, _given: (checkpoint, {}))
     with synod.start_run("long", endpoints=endpoint, prefix=models[1]) as job:
         job.log_model(tmp_path / "weights", name="bare", step=1)
     with connect(endpoint) as store:
@@ -359,22 +362,16 @@ def test_a_listing_reads_curves_only_up_to_its_versions(
     assert (found["metrics"], steps) == ({"loss": 0.5}, {1})
 
 
-def test_a_query_of_versions_says_which_metrics_it_ignores(run: Run, endpoint: str, models, tmp_path, caplog) -> None:
-    advice = "synod md versions NAME --order-by -metrics."
+def test_a_query_of_versions_compares_their_scores(run: Run, endpoint: str, models, tmp_path) -> None:
     found = run("find", "synod.model", "metrics.acc > 0.25", "--json", *models)["items"]
-    assert [each["name"] for each in found] == ["net@1"]  # but not net@3
-    assert caplog.text.count(f"{advice}acc") == 1
+    assert [each["name"] for each in found] == ["net@1", "net@3"]
 
     with synod.start_run("again", endpoints=endpoint, prefix=models[1]) as job:
-        job.log_model(tmp_path / "weights", name="net", metrics={"f1": 0.7})
+        version = job.log_model(tmp_path / "weights", name="net", metrics={"f1": 0.7})
     for type_name in ("synod.model", "-"):
-        caplog.clear()
-        assert not run("find", type_name, "metrics.f1 > 0.5", "--json", *models)["items"]
-        refusal = run("find", type_name, "--order-by", "-metrics.f1", *models, status=2)
-        for message in (caplog.text, refusal):
-            assert message.count(f"{advice}f1") == 1
-            assert "no metric is called" not in message
-    assert "0.7" in run("versions", "net", "--order-by", "-metrics.f1", *models).splitlines()[1]
+        for query in (["metrics.f1 > 0.5"], ["--order-by", "-metrics.f1"]):
+            assert run("find", type_name, *query, "--json", *models)["items"][0]["id"] == version.id
+        assert "did you mean 'f1'" in run("find", type_name, "--order-by", "metrics.f11", *models, status=2)
 
 
 def test_a_download_into_a_positional_directory_names_the_option(run: Run, models: tuple[str, str]) -> None:

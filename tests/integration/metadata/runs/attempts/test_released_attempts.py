@@ -139,7 +139,7 @@ def test_the_last_release_checks_and_deletes_a_fork_with_its_beginning_and_later
     weights.write_text("weights")
     with synod.start_run("fork", fork_from=source, step=2) as fork:
         fork.log({"loss": 3})
-        fork.log_model(weights, "net")
+        fork.log_model(weights, "net", step=2)
         fork.log({"val": 0.5}, step=2)
     with synod.connect() as store:
         synod.Metadata(store).delete(source)
