@@ -138,7 +138,9 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
     order = request.query_params.get("order", "")
     candidates: Sequence[AnyObject | None] = [other for _, other in outputs.items]
     if order and outputs.more:
-        candidates = await metadata.backend.reader.objects_at([edge.target for edge in edges if edge.kind == "output"], revision)
+        candidates = await metadata.backend.reader.objects_at(
+            [edge.target for edge in edges if edge.kind == "output"], revision
+        )
     versions = await VersionMetrics(metadata.backend).complete(list(filter(is_model_version, candidates)), revision)
     return tabulate_models(versions, order, NEIGHBOURS_MAX)
 

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.assets.ordering import sort_outputs
 from synod.metadata.backend import Backend
+from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_outputs
 from synod.metadata.legacy.stray_values import read_stray_values
 from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, PURGED, Artifact, Best, asset_name_of
 from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
 from synod.metadata.runs.attempts.records import read_attempts, with_creator
-from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_outputs
 from synod.metadata.runs.scores.ordering import describe_scoring
 from synod.metadata.runs.scores.retention import awaits_score, find_best, saved_keep_best
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
