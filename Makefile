@@ -159,6 +159,12 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code a
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py
 
+.PHONY: check-newest-types
+check-newest-types: ## the type checker under Python 3.14, which has the newest pinned NumPy
+	@"$(PYTHON)" scripts/install_peers.py python-image
+	@$(MAKE) --no-print-directory PYTHON=.peers/python-image/bin/python VENV=.venv-types PIP_ARGS=--no-compile .venv-types/.stamp-dev
+	.venv-types/bin/mypy -p synod -p replica -p bench -p deploy
+
 .PHONY: docs
 docs: $(VENV)/.stamp-docs ## build the manual into build/site; warnings are errors
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build

@@ -219,6 +219,8 @@ PEERS = {
     "browser": Peer(install_browser, ("chromium", "chromium-driver"), ("chromium", "chromedriver")),
     # An optimised build of the oldest supported Python, on which .ci/run tests.
     "python": Peer(install_from_conda_forge, ("python=3.11",), default=False),
+    # The image's Python. Its pinned NumPy is newer, and has stricter types.
+    "python-image": Peer(install_from_conda_forge, ("python=3.14",), default=False),
     # Only slow tests use the following.
     "mlflow2": Peer(install_from_pypi, ("mlflow~=2.22.5", "sqlalchemy<2.1"), default=False),  # 2.1 breaks its server
     "mlflow-torch": Peer(

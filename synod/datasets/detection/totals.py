@@ -100,5 +100,5 @@ def _find_rare_part(matrix: Floats, remainders: Floats, used: set[int]) -> tuple
         }
         for sign, count in matches.items():
             if (gain := count - matches[0]) > max(best_gain, FEE_ROWS_MIN, charged.sum() / 2):
-                best, best_gain = (column, sign), gain
+                best, best_gain = (column, sign), float(gain)
     return best
