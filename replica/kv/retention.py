@@ -1,6 +1,6 @@
 """The replicated retention policy, and the space that compaction would free.
 
-The policy is a system key, so it needs no feature level: earlier releases replicate it and ignore it.
+The policy is a system key, so it needs no feature level.
 """
 
 from __future__ import annotations

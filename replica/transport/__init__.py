@@ -58,5 +58,4 @@ __all__ = [
     # errors
     "TransportError", "AddressUnavailable", "MessageTooLarge", "SnapshotError", "SnapshotRefused",
     "SnapshotInterrupted", "Unanswered",
-    # names of earlier releases
     ]  # fmt: skip

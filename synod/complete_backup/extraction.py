@@ -67,7 +67,8 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
             problems=problems,
             protects_versions=protects_versions,
             protected=protected,
-        ).with_views(views)
+            views=views,
+        )
         repository.write_file(f"snapshots/{name}.json", msgspec.json.encode(snapshot))
         yield repository
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -231,10 +230,7 @@ def _check_base_path(settings: Settings, app: Starlette) -> None:
     """Reject a base path that begins like a route: no request would show whether a proxy has removed it."""
     first = settings.base.split("/")[:2]
     paths = [*(getattr(route, "path", "") for route in app.routes), *([TEAMS_PATH] if settings.teams else [])]
-    if first in (["", "account"], ["", "webhooks"]):  # earlier releases accept these, and only one page is ambiguous
-        log = logging.getLogger(__name__)
-        log.warning("the %s page needs a proxy that keeps the base path %s", first[1], settings.base)
-    elif settings.base and any(path.split("/")[:2] == first for path in paths):
+    if settings.base and any(path.split("/")[:2] == first for path in paths):
         raise InvalidArgument(f"the base path cannot begin with /{first[1]}, which the console uses itself")
 
 

@@ -85,7 +85,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     system_keys: tuple[KeyValue, ...] = ()
     """The artifact roots and the retention policy, in key order."""
     key_bound_leases: tuple[int, ...] = ()
-    """Those of ``leases`` that end with their last key. An earlier release restores them as ordinary leases."""
+    """Those of ``leases`` that end with their last key."""
 
 
 class BackupFooter(msgspec.Struct, frozen=True, array_like=True):

@@ -22,7 +22,6 @@ from synod.console.rendering import redirect, render_page
 from synod.console.web.forms import local_path, read_form, referring_path
 from synod.metadata import AsyncMetadata, Execution, NotFound
 from synod.metadata.model import AnyObject
-from synod.metadata.model.errors import logger
 from synod.metadata.runs.lifecycle.belongings import read_children
 from synod.metadata.runs.lifecycle.editing import begin_move, complete_moves, rename_run
 from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
@@ -84,27 +83,17 @@ async def change_runs(request: Request) -> Response:
 
 
 async def _move(request: Request, form: Form, runs: Sequence[Execution], back: str) -> Response:
-    """Move runs. The dialog always sends ``children``; scripts for releases up to 0.9.0 do not, and move none."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     if not (target := form.get("experiment", "").strip()):
         raise HTTPException(400, "Nothing was changed: name an experiment")
     choices = form.getlist("children")
-    if not {"0", "1"}.issuperset(choices):
+    if not choices or not {"0", "1"}.issuperset(choices):
         raise HTTPException(400, "Nothing was changed: children must be 1 or 0")
-    left = [] if choices else await _children(metadata, runs, await metadata.revision())
     failures = await _apply(runs, partial(begin_move, metadata.backend, experiment=target, children="1" in choices))
     if len(failures) == len(runs):
         return _respond(request, runs, failures, back)
     await complete_moves(metadata.backend)
-    response = _respond(request, runs, failures, back)
-    if left:
-        warning = (
-            f"the move has left {counted(len(left), 'child run')} in the former experiment, whose deletion would take "
-            "them. Send children=1 to move them too, or children=0 to leave them"
-        )
-        logger.warning(warning)
-        response.headers["Warning"] = f'299 - "{warning}"'
-    return response
+    return _respond(request, runs, failures, back)
 
 
 async def _children(metadata: AsyncMetadata, runs: Sequence[Execution], revision: int) -> list[AnyObject]:

@@ -33,7 +33,7 @@ PARSED_LAYOUT: Final = 5
 MEDIA_LAYOUT: Final = 4
 LABELLED_LAYOUT: Final = 3
 UNLABELLED_LAYOUT: Final = 2
-"""The format version of a manifest without labels, so that earlier releases can read it."""
+"""The format version of a manifest without labels."""
 
 VALUE_RULES: Final = 2
 """Part of the cache key of rows, profiles and diffs. Increment it when the same files give other results."""

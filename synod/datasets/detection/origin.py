@@ -39,9 +39,9 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True):
     proposed: dict[int, dict[str, str]]
     """The suggestions and earlier corrections that were written into the file, by row and column."""
     labelled_cells: int | None = None
-    """How many labels the check had. Release 0.7.0 did not record that, and ignores the field."""
+    """How many labels the check had. Release 0.7.0 did not record that."""
     probabilities: dict[int, dict[str, str]] = {}
-    """Each finding's probability as it was written, by row and column. Release 0.8.0 neither records nor reads it."""
+    """Each finding's probability as it was written, by row and column. Release 0.8.0 did not record it."""
 
     @classmethod
     def of(

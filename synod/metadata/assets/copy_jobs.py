@@ -10,8 +10,7 @@ earlier attempts' records first: a copy is finished only on condition that its r
 A request uses only a copy that was finished or verified after it arrived. An older one, which a superseded request has
 left, may be damaged, and is in no backup although its record is.
 
-A finished copy keeps the state ``copying`` until a transaction pins it. Earlier releases then collect it like their
-own, if no request does.
+A finished copy keeps the state ``copying`` until a transaction pins it. It is collected if no request does.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ the alias would end at version 3, although version 2 was asked for last.
 Requests are ordered by revisions, so no clock decides. One that waits has the revision of its `Arrival`, and any other
 that of its commit. Each change records that revision in a *stamp* of what the caller has named: the alias, or the
 version and its new stage. A call that changes nothing does so too, since promoting the current version again is how a
-user withdraws a promotion. A pin records the revision as well, out of the reach of writers, and release 0.6.0, which
-writes no stamp of a stage, leaves its own commit there.
+user withdraws a promotion. A pin records the revision as well, out of the reach of writers. One from release
+0.6.0 has that of its own commit.
 
 A request that has waited fails if it finds a later revision, unless it would change nothing.
 """

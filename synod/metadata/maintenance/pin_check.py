@@ -1,7 +1,7 @@
 """Finds the protected aliases and stages whose ordinary keys differ from their pins.
 
-Clients of 0.5.0 and earlier know no pins. They can move those keys, and they serve what the keys say, while current
-clients follow the pin.
+Writers cannot change a pin, but they can rewrite those keys, as release 0.5.0 did. Readers follow the pin, but whatever
+reads the keys themselves gets another version.
 """
 
 from __future__ import annotations
@@ -54,6 +54,6 @@ def _describe(pin: PinRecord, served: str) -> str:
         steps = [["alias", name.label, pinned or "--remove"]]
     commands = " && ".join(shlex.join(["synod", "md", *step]) for step in steps)
     return (
-        f"{name.label} differs from its pin: clients of 0.5.0 get {served or 'nothing'}, and current ones "
-        f"{pinned or 'nothing'}. Upgrade the client that moved it, and as a maintainer run: {commands}"
+        f"{name.label} differs from its pin: its key names {served or 'nothing'}, and clients get "
+        f"{pinned or 'nothing'}. To make them agree, run as a maintainer: {commands}"
     )

@@ -58,7 +58,7 @@ class Registration(msgspec.Struct, frozen=True, array_like=True):
     manifest: str = ""
     """The name of an external manifest, in the directory or beside the file."""
     content: Content | None = None
-    """Of a file that the artifact proxy wrote. Release 0.4.0 drops it and the following when it writes the file."""
+    """Of a file that the artifact proxy wrote. One from release 0.4.0 lacks this and the following."""
     writer: str = ""
     """The id of the last upload that locked the file."""
     lock: int = 0

@@ -27,8 +27,8 @@ _types = msgspec.msgpack.Decoder(TypeDef)
 encode: Final = msgspec.msgpack.Encoder().encode
 
 OUTPUT_PROPERTY: Final = RESERVED + "output"
-"""The custom property that stores `_OutputFields`. Earlier releases would drop unknown fields when they rewrite or
-import an artifact, but they preserve its custom properties."""
+"""The custom property that stores `_OutputFields`. A client of the last release drops the fields that it does not know
+when it rewrites or imports an artifact, but preserves its custom properties."""
 
 
 class _OutputFields(msgspec.Struct, array_like=True):

@@ -188,7 +188,7 @@ class Keys:
         self.stagings = content + b"u/"
         self.origins = content + b"h/"
         self.alias_stamps = self.origins + b"@"
-        """They lie among the origins, which earlier releases neither check nor delete."""
+        """They lie among the origins."""
         self.moves = self.origins + b">"
         self.unwritten = content + b"layout?"
         """A key that never exists."""
@@ -514,7 +514,7 @@ class Keys:
         return self.origin("former names", str(identity))
 
     def name_release(self, name: str) -> bytes:
-        """When the asset with this name was last renamed or deleted, in ms, for clients of release 0.5.0."""
+        """When the asset with this name was last renamed or deleted, in ms. A late sync reads it."""
         return self.origin("released name", name)
 
     def copies(self, uid: str) -> bytes:

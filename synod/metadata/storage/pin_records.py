@@ -31,11 +31,7 @@ from synod.metadata.storage.keys import encode_text, hexadecimal
 FORMAT: Final = 1
 
 ONLY_MODELS: Final = "*"
-"""The stored ``model`` of a rule with ``models_only``; no rule may name it.
-
-Release 0.6.0 drops a field that it does not know whenever it rewrites the policy, and would take the rule for one that
-unsets the aliases of data sets. It keeps this name, which matches none of its models, and still follows their pins.
-"""
+"""The stored ``model`` of a rule with ``models_only``; no rule may name it."""
 
 JOB_DIGITS: Final = 16
 """The length of a job's name. A copy's name adds as many random digits."""

@@ -149,14 +149,14 @@ class TraceRecord(msgspec.Struct, omit_defaults=True):
     has_usage: bool = False
     """Whether a span without a parent has arrived, and one that counts tokens or costs."""
     external_root: str = ""
-    """Where files of it were written, if that was not the cluster's recorded root. Release 0.5.0 drops it."""
+    """Where files of it were written, if that was not the cluster's recorded root."""
     replacements: int = 0
     """How often its uploaded spans were overwritten, which tells a search index to read them again.
 
-    It holds none of the trace's data. Release 0.6.0 drops it when it changes the record.
+    It holds none of the trace's data.
     """
     logged_to: int = 0
-    """The experiment to which its client sends it, if it has since moved with its run. Release 0.9.0 drops it."""
+    """The experiment to which its client sends it, if it has since moved with its run."""
 
 
 def parse_json(text: Any) -> Any:

@@ -1,8 +1,8 @@
 """The attempts of a run in an export.
 
 The run's record lists them. Its hidden points and its claims follow its visible points, as those of the objects
-``ID/hidden/ATTEMPT`` and ``ID/claimed/ATTEMPT``, which earlier releases report as left out. So they do with
-``ID/shared/source``, the copy of its beginning that a fork has of a deleted source.
+``ID/hidden/ATTEMPT`` and ``ID/claimed/ATTEMPT``. The object ``ID/shared/source`` is
+the copy of its beginning that a fork has of a deleted source.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ def to_stored(record: AttemptRecord) -> StoredAttempt:
 
 
 def from_notes(notes: Iterable[AttemptNote]) -> list[StoredAttempt]:
-    """Return the attempts in the short list that release 0.5.0 reads and writes, oldest first."""
+    """Return the attempts in a list of short notes, oldest first."""
     attempts = (
         to_stored(AttemptRecord(key=key, time_ms=time_ms, is_creator=step is None, step=step, first_step=step or 0))
         for key, step, time_ms in inherited(notes)

@@ -34,8 +34,6 @@ from synod.metadata.transfer.attempts import (
 )
 from synod.metadata.transfer.provenance import read_provenance
 from synod.metadata.transfer.records import (
-    VERSION,
-    VERSION_WITHOUT_TRACES,
     AliasRecord,
     AssetRecord,
     EdgeRecord,
@@ -113,8 +111,7 @@ async def _records(
     metadata: AsyncMetadata, objects: AsyncIterator[Record], revision: int, traces: TraceStore | None
 ) -> AsyncIterator[Record]:
     has_traces = await metadata.backend.db.get_key(metadata.keys.trace_root, revision) is not None
-    format_version = VERSION if has_traces else VERSION_WITHOUT_TRACES
-    yield Header(origin=await origin_of(metadata, revision), revision=revision, version=format_version)
+    yield Header(origin=await origin_of(metadata, revision), revision=revision)
     experiments = []
     async for record in objects:
         if has_traces and isinstance(record, ObjectRecord) and record.type == EXPERIMENT:

@@ -194,7 +194,7 @@ class ObjectLoader:
                 copies[key].append(b"%d" % created.id)
                 txn.put(key, b" ".join(copies[key]))
                 txn.put(keys.provenance(created.id), encode(provenance))
-                txn.put(keys.origin(self._source.origin, record.id), b"%d" % created.id)  # earlier releases read this
+                txn.put(keys.origin(self._source.origin, record.id), b"%d" % created.id)  # see `matching`
             for asset in assets.values():
                 txn.put(keys.asset(asset.id), encode(replace(asset, revision=0)))
 

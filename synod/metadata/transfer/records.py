@@ -18,9 +18,6 @@ FORMAT: Final = "synod-metadata"
 VERSION: Final = 3
 """2 added the parameters of runs, models, and the types of `start_run`; 3 added traces."""
 
-VERSION_WITHOUT_TRACES: Final = 2
-"""The export of a store without traces has this version, so that earlier releases read it."""
-
 NUMBER: Final = "$number"
 NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 
@@ -32,7 +29,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag=
     """Identifies the source, so that an import recognizes what it imported from there before."""
     revision: int = 0
     format: str = FORMAT
-    version: int = VERSION_WITHOUT_TRACES
+    version: int = VERSION
 
 
 class FormerOrigins(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +57,7 @@ class AssetRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
 
 
 class AttemptNote(NamedTuple):
-    """One start of a run, as release 0.5.0 reads and writes it."""
+    """One start of a run, in the short form that an import keeps with its copy. An export of 0.5.0 has no other."""
 
     key: str
     step: int | None

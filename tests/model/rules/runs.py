@@ -79,7 +79,7 @@ def rename_run(world, *, via, run, name):
 def move_run(world, *, run, name):
     experiment = world.model.ensure_experiment(name)
     with accepted_if(not experiment.deleted):
-        world.form([run.id], "move", experiment=name)
+        world.form([run.id], "move", experiment=name, children="0")
         run.experiment = experiment
 
 

@@ -1,1 +1,1 @@
-"""The write path: chunking, digests, verified copies to storage, and the manifest of a new version."""
+"""The write path: the files, settings and manifest of a new version."""

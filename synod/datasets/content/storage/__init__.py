@@ -1,1 +1,1 @@
-"""Access to stored files: local paths, object stores through fsspec, and artifact roots behind a console."""
+"""The driver for an artifact root behind a console. It is not in `synod.filestore`, because pickles name its module."""

@@ -173,7 +173,8 @@ class SnapshotWriter:
             problems=report.problems,
             protects_versions=protection or msgspec.UNSET,
             protected=rules or msgspec.UNSET,
-        ).with_views(views)
+            views=views,
+        )
         report.snapshot = await asyncio.to_thread(repository.add_snapshot, snapshot)
         digests = {file.digest for entry in entries for file in entry.files}
         report.files, report.copied_files = len(digests), len(digests & repository.written.keys())

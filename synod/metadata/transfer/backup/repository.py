@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 FORMAT: Final = "synod-metadata-backup"
 VERSION: Final = 2
-"""Format 2 adds saved views. Release 0.6.0 refuses it, so a snapshot without any keeps format 1."""
+"""Format 2 adds saved views."""
 
 PART_BYTES: Final = 256 << 10
 """The mean size of a part before compression."""
@@ -88,7 +88,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """One backup of a store."""
 
     format: str = FORMAT
-    version: int = 1
+    version: int = VERSION
     origin: str
     revision: int
     root: str
@@ -103,12 +103,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Written only if True. A restore reports this setting, and leaves the target's as it is."""
     protected: tuple[ProtectionRule, ...] | msgspec.UnsetType = msgspec.UNSET
     """Likewise, the protected aliases and stages."""
-    views: list[SavedView] | msgspec.UnsetType = msgspec.UNSET
-    """The console's saved views, if it has any."""
-
-    def with_views(self, views: list[SavedView]) -> Snapshot:
-        """Return the snapshot with saved views, in the earliest format that can hold them."""
-        return msgspec.structs.replace(self, version=2, views=views) if views else self
+    views: list[SavedView] = []
+    """The console's saved views."""
 
 
 class _Format(msgspec.Struct):

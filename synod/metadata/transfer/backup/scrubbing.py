@@ -9,7 +9,7 @@ every backup verifies it until it is replaced or gone. All functions block.
 | ``scrub/damaged/SHA256`` | nothing: a mark |
 | ``scrub/failed-rehearsal`` | the name of a snapshot whose rehearsal has failed |
 
-Earlier releases ignore these files, and no restore needs them.
+No restore needs these files.
 """
 
 from __future__ import annotations

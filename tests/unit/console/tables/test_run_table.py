@@ -117,7 +117,7 @@ async def test_all_matches_are_those_that_the_page_showed(console, monkeypatch):
 async def test_runs_are_moved_to_a_new_or_an_existing_experiment(console):
     runs = await sweep(console.md)
     for run in runs[:2]:
-        await change(console, "/change/runs/move", runs=run, experiment="second", confirmed="")
+        await change(console, "/change/runs/move", runs=run, experiment="second", children="0", confirmed="")
     (second,) = await console.md.contexts_of(runs[0])
     assert second.name == "second"
     assert names_in(await console.get(f"/runs?experiment={second.id}")) == ["r1", "r0"]

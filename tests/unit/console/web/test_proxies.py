@@ -54,15 +54,10 @@ async def test_redirects_and_the_cookie_name_the_base_path(console, kept):
     assert response.headers["location"] == "/tools/synod/artifacts?rows=5"
 
 
-@pytest.mark.parametrize("path", ["/runs", "/static/x", "/a/../b", "/a b", "http://lab/synod", "/a//b", '/"'])
+@pytest.mark.parametrize("path", ["/runs", "/account", "/static/x", "/a/../b", "/a b", "http://lab/s", "/a//b", '/"'])
 def test_an_unusable_base_path_is_rejected(path):
     with pytest.raises(InvalidArgument, match="base path"):
         create_app(Settings(endpoints="127.0.0.1:1", base_path=path))
-
-
-def test_a_base_path_that_a_release_accepted_is_only_warned_of(caplog):
-    create_app(Settings(endpoints="127.0.0.1:1", base_path="/account"))
-    assert "keeps the base path /account" in caplog.text
 
 
 async def test_the_cookie_is_sent_with_links_from_other_sites_and_set_once(console):

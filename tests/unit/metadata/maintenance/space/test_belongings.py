@@ -268,17 +268,18 @@ def test_a_run_with_more_files_than_a_transaction_holds(world):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(("field", "home"), [(["0", "1"], "new"), (["0"], "old"), ([], "old")])
-def test_the_dialog_lists_the_children_and_a_request_without_its_field_warns(world, run, field, home):
-    with pytest.raises(Rejected, match="children must be"):
-        world.form([run.id], "move", experiment="new", children="yes")
+@pytest.mark.parametrize(("field", "home"), [(["0", "1"], "new"), (["0"], "old")])
+def test_the_dialog_lists_the_children_and_a_request_must_say_whether_they_move(world, run, field, home):
+    for wrong in ("yes", []):
+        with pytest.raises(Rejected, match="children must be"):
+            world.form([run.id], "move", experiment="new", children=wrong)
     form = {"form_key": world.console._form_key, "runs": run.id}
     dialog = world.console.request("POST", "/change/runs/move", data=form).text
     assert 'name="children" value="1" checked' in dialog
     assert ">child</a>" in dialog
     form |= {"confirmed": "", "experiment": "new", "children": field}
     response = world.console.request("POST", "/change/runs/move", data=form)
-    assert (response.status_code, homes(world, "child"), "warning" in response.headers) == (303, {home}, not field)
+    assert (response.status_code, homes(world, "child")) == (303, {home})
     assert present(world, "new") >= set(Belonging) - {Belonging.CHILDREN}
 
 

@@ -3,7 +3,6 @@
 import tarfile
 from pathlib import Path
 
-from synod.metadata.transfer.backup.repository import Repository
 from tests import formats
 from tests.unit.metadata.transfer.backup.saved_views_support import save, views
 
@@ -37,15 +36,6 @@ def test_views_are_restored_with_the_ids_that_their_objects_get(md, team, tmp_pa
     }
     assert [conflict.split("'")[1] for conflict in report.conflicts] == ["gone", "taken"]
     assert team.restore(tmp_path / "backup").imported.there["saved views"] == 3
-
-
-def test_only_a_snapshot_with_views_has_the_format_that_release_0_6_0_refuses(md, tmp_path):
-    def version():
-        return Repository(tmp_path / "backup").read_snapshot(md.backup(tmp_path / "backup").snapshot).version
-
-    assert version() == 1
-    save(md, "all", "/runs")
-    assert version() == 2
 
 
 def test_the_view_in_the_sample_of_format_2_is_restored(md, tmp_path):
