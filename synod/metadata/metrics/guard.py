@@ -41,7 +41,7 @@ class OwnerGuard:
     ) -> tuple[Transacted, list[KeyValue | None]]:
         """Send a transaction. If a condition fails, the list has the items at `keys`, and then those at ``reads``."""
         txn = Transaction((*conditions, *self.conditions), tuple(writes), tuple(map(Get, (*self.keys, *reads))))
-        response = await self._db.execute(txn, resend=resend)
+        response = await (self._db.execute(txn) if resend else self._db.execute_once(txn))
         assert isinstance(response, Transacted)
         self._db.observe(response.revision)
         return response, [got.item for got in response.results if isinstance(got, Got)]

@@ -496,16 +496,25 @@ class Database:
             return msgspec.structs.replace(result, revision=revision, created=result.created or revision)
         return result
 
-    async def execute(self, operation: Put | Transaction, *, resend: bool = True) -> object:
-        """Execute an operation. It does not time out behind this client's own upload.
+    async def execute(self, operation: Put | Transaction) -> object:
+        """Execute an idempotent operation, with `retry`. It does not time out behind this client's own upload.
 
-        With ``resend`` it uses `retry`, so the operation must be idempotent. A store of an old layout is migrated
-        first. A transaction that was built before that then fails its comparison of the layout, and is built again.
+        A store of an old layout is migrated first. A transaction that was built before that then fails its comparison
+        of the layout, and is built again.
         """
+        return await self._send(self._execute, operation)
+
+    async def execute_once(self, operation: Put | Transaction) -> object:
+        """Like `execute`, for an operation that must not be sent again."""
+        return await self._send(self.store.execute, operation)
+
+    async def _send(
+        self, send: Callable[[Put | Transaction], Awaitable[object]], operation: Put | Transaction
+    ) -> object:
         if self._may_need_migration:
             await self.migrate()
         with bulk_writes():
-            return await (self._execute(operation) if resend else self.store.execute(operation))
+            return await send(operation)
 
     async def _execute(self, operation: Put | Transaction) -> object:
         txn = operation if isinstance(operation, Transaction) else Transaction((), (operation,), ())
