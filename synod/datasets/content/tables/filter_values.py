@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from synod.datasets.content.tables import discrete_values
 from synod.datasets.content.tables.discrete_values import RELATIONS, family_of, is_discrete, is_number, to_steps
 from synod.datasets.content.tables.values import is_narrow_float, is_text, round_to_type, value_type
-from synod.filestore.errors import ContentError, warn_about
+from synod.filestore.errors import ContentError
 
 
 def column_of(name: Any, field: Any) -> Any:
@@ -30,7 +30,6 @@ def column_of(name: Any, field: Any) -> Any:
 def compare(name: Any, relation: str, value: Any, field: Any) -> Any:
     """Return the expression for a term with one of `RELATIONS`. Raises `ContentError`."""
     kind = value_type(field.type)
-    _warn_of_utc_midnight([value], field)
     if is_discrete(kind) and (steps := _read_steps(value, field)) is not None:
         return discrete_values.compare(name, relation, steps, kind)
     return RELATIONS[relation](
@@ -43,7 +42,7 @@ def read_members(values: Iterable[Any], field: Any) -> Any:
     kind = value_type(field.type)
     if is_text(kind) and isinstance(values, list | tuple | set) and not values:
         return pa.array([], kind)  # Arrow infers no type for it, and then refuses it beside text
-    if not family_of(kind) or isinstance(values, str):
+    if not family_of(kind):
         return values
     is_array = isinstance(values, pa.Array | pa.ChunkedArray) or getattr(values, "dtype", "object") != "object"
     # Arrow converts an array as a whole, and makes pandas' NaN and NaT null.
@@ -56,7 +55,6 @@ def read_members(values: Iterable[Any], field: Any) -> Any:
             return whole.cast(kind)
     if is_array and members is not values:  # unlike Arrow's, pandas' times without a zone are local times
         members = [each if scalar.is_valid else None for each, scalar in zip(values, members, strict=True)]
-    _warn_of_utc_midnight(members, field)
     present = [each for each in members if not _is_null(each) and not _is_nan(each)]
     steps = [found for each in present if (found := _read_steps(each, field)) is not None]
     if len(steps) < len(present):
@@ -111,6 +109,8 @@ def _read_steps(value: Any, field: Any) -> Fraction | None:
         value = value.as_py()
     elif isinstance(value, np.datetime64) and type(day := value.item()) is dt.date:
         value = day
+    if type(value) is dt.date and pa.types.is_timestamp(kind):
+        value = value.isoformat()  # midnight in the column's zone, where Arrow would take that of UTC
     try:
         if isinstance(value, str) and pa.types.is_time(kind):
             value = dt.time.fromisoformat(value)
@@ -123,16 +123,6 @@ def _read_steps(value: Any, field: Any) -> Fraction | None:
             "Write times in ISO 8601, such as 2019-03-15 or 2019-03-15 08:30, with an offset only if the column has "
             "a zone"
         ) from None
-
-
-def _warn_of_utc_midnight(values: Iterable[Any], field: Any) -> None:
-    """Arrow reads a date object as midnight in UTC, and released programs may rely on that."""
-    zone = getattr(value_type(field.type), "tz", None)
-    if zone not in {None, "UTC", "+00:00"} and (day := next((each for each in values if type(each) is dt.date), None)):
-        warn_about(
-            f"the filter on {field.name!r}",
-            f"a date object means midnight in UTC. Pass '{day}' for midnight in {zone}, or '{day}T00:00Z' to confirm",
-        )
 
 
 def _read_time(value: Any, kind: Any) -> Any:

@@ -63,11 +63,12 @@ def _is_term(part: Any) -> bool:
 def _alternatives(filters: Any) -> list[list[Any]]:
     """Return a filter in disjunctive normal form: groups of terms, one of which must hold as a whole."""
     parts = [filters] if _is_term(filters) else list(filters)
-    _warn_of_string_sets(parts)
     if all(_is_term(each) or isinstance(each, tuple) for each in parts):
         if len(parts) > 1 and not any(map(_is_term, parts)):
-            # pandas and pyarrow take [(a, b), (c, d)] for alternatives. Released programs may rely on this meaning.
-            warn_about("the filter", "all of its tuples of terms must hold. To select rows that match any, use lists")
+            raise ValueError(
+                "pandas takes tuples of terms for alternatives, but they also look like one list of terms. "
+                "Write [[a, b], [c, d]] for rows that match either group, or [a, b, c, d] for rows that match all terms"
+            )
         return [[term for each in parts for term in _terms(each)]]
     if any(map(_is_term, parts)):
         raise ValueError("terms and lists of terms are mixed. Put each term into a list of terms that must all hold")
@@ -121,6 +122,8 @@ def _comparison(term: Any, schema: Any, categories: Categories) -> Any:
 
 
 def _membership(name: Any, values: Any, field: Any) -> Any:
+    if isinstance(values, str | bytes):
+        raise ValueError(f"in and not in need a list, and {values!r} is a single value: write [{values!r}]")
     column = column_of(name, field)
     if not isinstance(values, list | tuple | set) or not any(map(_is_missing, values)):
         return column.isin(read_members(values, field))
@@ -132,15 +135,6 @@ def _membership(name: Any, values: Any, field: Any) -> Any:
 def _is_missing(value: Any) -> bool:
     """Return True for None, NaN, and pandas' NA and NaT."""
     return not isinstance(value, str | pa.StringScalar | pc.Expression) and str(value) in {"None", "nan", "<NA>", "NaT"}
-
-
-def _warn_of_string_sets(term: Any) -> None:
-    match term:
-        case (str(name), "in" | "not in", str(text)):
-            warn_about(f"the filter on {name!r}", f"{text!r} is taken as a set of characters: write [{text!r}]")
-        case [*terms]:
-            for each in terms:
-                _warn_of_string_sets(each)
 
 
 def has_position(condition: Any) -> bool:

@@ -146,8 +146,8 @@ def _instant_bounds(x, column):
         if time.tzinfo or not zone:
             yield f"Arrow time {name}", pa.scalar(time, pa.timestamp("ns", time.tz)), meaning
     yield "datetime64", utc.asm8, if_naive
-    if not x % DAY:
-        yield from (("date", utc.date(), x), ("datetime64 of days", np.datetime64(utc.date()), x))
+    if local == local.normalize():
+        yield from (("date", local.date(), x), ("datetime64 of days", np.datetime64(local.date()), x))
 
 
 def _bounds(x, column):
@@ -185,7 +185,7 @@ SHAPES = {
     "tuple of two": lambda term: (term, TRUE),
     "tuple of three": lambda term: (TRUE, term, TRUE),
     "tuple of lists": lambda term: (list(term), list(TRUE)),
-    "list of tuples of terms": lambda term: [(term, TRUE), (TRUE,)],
+    "list of tuples of terms": lambda term: [(term, TRUE)],
     "alternatives": lambda term: [[term, TRUE], [FALSE]],
     "alternatives as lists": lambda term: [[list(term)], [list(FALSE)]],
     "mixed alternatives": lambda term: [(term,), [FALSE]],

@@ -22,10 +22,16 @@ def test_a_time_is_filtered_by_its_own_cell(directory, unit):
     assert numbers(data, (("at", ">=", data.to_pandas()["at"][1]), ("n", "<", 9))) == [1, 2]
 
 
-def test_tuples_of_terms_must_all_hold_as_released_and_warn(directory):
-    data = directory({"t.parquet": {"n": [0, 1, 2]}})
-    with pytest.warns(DataWarning, match="all of its tuples of terms must hold"):
-        assert numbers(data, [(("n", ">", 0),), (("n", "<", 2),)]) == [1]
+@pytest.mark.parametrize("filters", [[(LOW,), (HIGH,)], ((LOW, LOW), (HIGH, HIGH))])
+def test_the_nesting_that_pandas_reads_as_alternatives_is_refused(directory, filters):
+    with pytest.raises(ContentError, match=r"Write \[\[a, b\], \[c, d\]\]"):
+        numbers(directory({"t.parquet": {"n": [0, 1, 2]}}), filters)
+
+
+@pytest.mark.parametrize("relation", ["in", "not in"])
+def test_a_string_is_no_set_of_its_characters(directory, relation):
+    with pytest.raises(ContentError, match=r"write \['Oslo'\]"):
+        numbers(directory({"t.parquet": {"n": [0, 1], "city": ["Oslo", "O"]}}), [("city", relation, "Oslo")])
 
 
 @pytest.mark.parametrize("filters", ["n > 1", [[]], [("n", "~", 1)], [("n", ">")], [("n", "in", 1)], 7])

@@ -220,11 +220,10 @@ def test_members_of_mixed_kinds_are_read_as_their_columns_type(table, cells, mem
     assert len(values(table("t.parquet", parquet(cells)), "in", members)) == 2
 
 
-@pytest.mark.parametrize(("term", "count"), [((">=", dt.date(2019, 3, 15)), 1), (("in", [dt.date(2019, 3, 15)]), 0)])
-def test_a_date_object_stays_midnight_in_utc_and_warns(table, term, count):
+@pytest.mark.parametrize(("term", "count"), [((">=", dt.date(2019, 3, 15)), 2), (("in", [dt.date(2019, 3, 15)]), 1)])
+def test_a_date_object_is_midnight_in_the_zone_of_its_column(table, term, count):
     data = table("t.parquet", parquet(pd.date_range("2019-03-14", periods=3, tz="Asia/Tokyo")))
-    with pytest.warns(DataWarning, match="midnight in UTC.*'2019-03-15'"):
-        assert len(values(data, *term)) == count
+    assert len(values(data, *term)) == count
 
 
 def test_the_cached_rows_of_a_package_repeat_the_warnings_of_its_annotations(md, tmp_path, monkeypatch):
