@@ -40,6 +40,8 @@ class GarbageCollector:
         self.floor = collected
         """The oldest revision that is still intact. Above ``collected`` while a batch is being removed."""
         self.pins: Counter[int] = Counter()
+        self.removed_bytes = 0
+        """About how much was removed since the owner of the store last reset this. It is not stored."""
         self._obsolete: dict[bytes, int] = {}
         """What is left of the current batch: each key with the revision of its last write."""
         self._resume = 0
@@ -88,9 +90,10 @@ class GarbageCollector:
         meter = self._meter
         while self._obsolete:
             key, revision = self._obsolete.popitem()
-            self._resume = remove_before(
+            self._resume, removed_bytes = remove_before(
                 self._store, key, revision, meter, collected=self.collected, resume=self._resume
             )
+            self.removed_bytes += removed_bytes
             if self._resume:
                 self._obsolete[key] = revision
             if meter.step_due and self._obsolete:

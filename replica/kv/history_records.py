@@ -82,20 +82,24 @@ def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] |
     return store.seek_many(HISTORY, record_keys((key,), revision), REVISION_BYTES)[0]
 
 
-def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter, *, collected: int, resume: int) -> int:
+def remove_before(
+    store: Store, key: bytes, revision: int, meter: CostMeter, *, collected: int, resume: int
+) -> tuple[int, int]:
     """Remove the versions of ``key`` before that of ``revision``, and that one, too, if it is a deletion.
 
     Returns 0 when that is done, or after a step's worth the ``resume`` of the next call; the first call passes 0. The
-    record that readers at ``revision`` see goes last, so that no older version reappears meanwhile.
+    record that readers at ``revision`` see goes last, so that no older version reappears meanwhile. The second result
+    is about how many bytes were removed.
     """
     found = record_at(store, key, revision)
     meter.records += 1
     if found is None:
-        return 0  # a deletion that was collected before a restart
+        return 0, 0  # a deletion that was collected before a restart
     record_key, data = found
     meter.records += 1
     meter.bytes += len(data)
     obsolete: list[bytes] = []
+    removed_bytes = 0
     reached = resume or _first_revision(record_key)
     # At most one version is left at or below ``collected``. A seek past it would walk over all that layers still hold.
     while reached > collected and (older := record_at(store, key, reached - 1)) is not None:
@@ -103,17 +107,19 @@ def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter, *, 
         reached = _first_revision(older[0])
         meter.records += 1
         meter.bytes += len(older[1])
+        removed_bytes += len(older[1])
         if meter.step_due and reached > collected:
             store.delete_many(HISTORY, obsolete)
-            return reached
+            return reached, removed_bytes
     versions = decode_versions(record_key, data)
     kept = [version for version in versions if version[0] > revision or (version[0] == revision and version[2])]
     if len(kept) < len(versions):
         obsolete.append(record_key)
+        removed_bytes += len(data) - sum([len(version[4]) for version in kept])
         if kept:
             store.put(HISTORY, prefix_of(key) + pack_revision(NEWEST - kept[0][0]), _encode(kept))
     store.delete_many(HISTORY, obsolete)
-    return 0
+    return 0, removed_bytes
 
 
 def _first_revision(record_key: bytes) -> int:

@@ -145,10 +145,21 @@ class HealthMonitor:
         elif not engine.running:
             return  # a damaged state must not be measured
         elif full := space.nearly_full():
-            yield Problem(Check.FREE_SPACE, full)  # reads, and the deletes that free space, must still get here
+            # It does not block: reads, and the deletes that free space, must still get here.
+            yield Problem(Check.FREE_SPACE, full + self._next_step_to_free_space())
         elif space.free_bytes < LOW_SPACE_RESERVES * reserve:
             left = f"{engine.config.data}: the file system has {space.free_bytes >> 20} MiB left"
             yield Problem(Check.FREE_SPACE, f"{left}, and writes are rejected below {reserve >> 20} MiB")
+
+    def _next_step_to_free_space(self) -> str:
+        machine = self._engine.state.ordered
+        if machine is None:
+            return ""
+        if machine.compacted < machine.revision:
+            return f". Deleted keys keep their space until you run `synod compact {machine.revision}`"
+        if self._engine.health.lacks_space_to_merge:
+            return ". It lacks the space to rewrite its live data: delete more and compact again, or enlarge the disk"
+        return ". All revisions are compacted: if the space does not come back within minutes, delete more keys"
 
     def _write_problems(self) -> Iterator[Problem]:
         """A replica that takes no proposals refuses no writes, and one that has yet to ask its peers may step down."""

@@ -124,7 +124,7 @@ class Checkpointer:
         if not self._collecting.locked():
             with suppress(NodeFailure):  # the replica has stopped, or a snapshot has replaced the garbage
                 await self.collect_garbage(delayed=True)
-            if not engine.loop.halted and self._disk.storage.needs_compaction:
+            if not engine.loop.halted:
                 self._consider_snapshot()  # no further write may trigger it
 
     def _due_compaction(self) -> int:

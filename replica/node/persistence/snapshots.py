@@ -44,6 +44,12 @@ SHRUNK_LOG_SHARE_MIN: Final = 0.1
 several syncs, which took over a second while the file system was freeing a merged layer of 2 GB.
 """
 
+RECLAIMED_BYTES_MIN: Final = 16 << 20
+RECLAIMED_SHARE_MIN: Final = 0.5
+"""Once garbage collection has removed this much, and this share of the state's size, all layers are merged. Their own
+policy counts tombstones, which says nothing about a few large values.
+"""
+
 SNAPSHOT_RETRY_S: Final = 10.0
 """Initial backoff after a failed snapshot. Every attempt adds a layer to the state, and may use up needed disk
 space.
@@ -93,6 +99,8 @@ class Snapshotter:
         """Consecutive snapshots that lacked the space to drop obsolete data."""
         self._compact_not_before = 0.0
         """Until then, obsolete data alone does not trigger a snapshot."""
+        self._merged_at = self._attempted_at = 0
+        """The compacted revision at the last merge of all layers, and at the last attempt."""
         self._covered: tuple[SnapshotManifest | None, int] = (None, 0)
         """Cache of the number of positions that a manifest covers."""
         self._bytes_at: int | None = None
@@ -140,9 +148,27 @@ class Snapshotter:
         if self._bytes_at is None:
             # Also count data from before this start that is in no layer yet.
             self._bytes_at = self._disk.writer.statistics.bytes - self._disk.storage.state.usage().used_bytes
-        if policy.every_bytes and self._disk.storage.needs_compaction and time.monotonic() >= self._compact_not_before:
+        has_many_tombstones = self._disk.storage.needs_compaction and time.monotonic() >= self._compact_not_before
+        if policy.every_bytes and (has_many_tombstones or self._needs_full_merge()):
             return 0, 0
         return positions, self._bytes_at + self._jitter * (policy.every_bytes or inf)
+
+    def _needs_full_merge(self) -> bool:
+        """Return True if garbage collection has finished, and has removed much, or anything on a full disk."""
+        machine, state = self._engine.state.ordered, self._disk.storage.state
+        if machine is None or machine.gc_pending:
+            return False
+        removed_bytes = machine.history.garbage.removed_bytes
+        # Tombstones show what was removed before a restart.
+        frees_a_full_disk = bool(
+            (removed_bytes or state.tombstones or state.tombstones_below)
+            and machine.compacted > self._merged_at
+            and self._engine.availability.nearly_full()
+        )
+        if time.monotonic() < self._compact_not_before:  # the last attempt lacked space, but more may be deleted now
+            return frees_a_full_disk and machine.compacted > self._attempted_at
+        is_much = removed_bytes >= RECLAIMED_BYTES_MIN and removed_bytes >= RECLAIMED_SHARE_MIN * state.used_bytes
+        return is_much or frees_a_full_disk
 
     def _is_log_needed(self) -> bool:
         """Return True if a peer is catching up from the last snapshot, and there is disk space to wait for it."""
@@ -154,9 +180,10 @@ class Snapshotter:
         engine = self._engine
         try:
             before = sum(layer.bytes for layer in self._disk.storage.states.marker.layers)
-            report = await self.take()
+            merges_all = self._needs_full_merge()
+            report = await self.take(full_compaction=merges_all)
             self._failures = 0
-            if report.space_limited and not self._urgent and self._disk.storage.needs_compaction:
+            if report.space_limited and not self._urgent and (merges_all or self._disk.storage.needs_compaction):
                 # Snapshots that are due for other reasons are still taken: the log must be truncated.
                 pause = self._back_off(0 if report.bytes < before else self._space_limited)
                 self._space_limited += 1
@@ -192,10 +219,25 @@ class Snapshotter:
         """
         while True:
             async with self.lock:
-                report = await self.take_locked(full_compaction=full_compaction)
+                report = await (self._merge_all() if full_compaction else self.take_locked())
                 interrupted = report.space_limited and self._urgent > 0
             if not (full_compaction and interrupted):
                 return report
+
+    async def _merge_all(self) -> SnapshotReport:
+        """Take a snapshot with ``full_compaction``, and record which garbage it has dropped."""
+        machine = self._engine.state.ordered
+        if machine is None:
+            return await self.take_locked(full_compaction=True)
+        garbage = machine.history.garbage
+        removed_bytes, collected = garbage.removed_bytes, garbage.collected
+        self._attempted_at = collected
+        report = await self.take_locked(full_compaction=True)
+        self._engine.health.lacks_space_to_merge = report.space_limited and not self._urgent
+        if not report.space_limited:
+            garbage.removed_bytes -= removed_bytes
+            self._merged_at = collected
+        return report
 
     async def take_ahead(self) -> None:
         """Do in advance what the end of the epoch would otherwise do while clients wait. Raises `NodeFailure`.

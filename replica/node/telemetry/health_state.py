@@ -58,6 +58,8 @@ class HealthState:
         """Why this replica leads outside the preferred region, for the next check; empty if it does not."""
         self.failed_comparison = ""
         """Why this replica's last periodic comparison has failed, for the next check; empty if it has not."""
+        self.lacks_space_to_merge = False
+        """The last attempt to drop all deleted data from the layers had too little free space to rewrite the rest."""
         self.findings: tuple[Problem, ...] = ()
         """What the last complete backup at each location has reported, for the next check."""
         self._active: dict[tuple[Check, str], tuple[Problem, float]] = {}

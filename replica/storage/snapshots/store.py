@@ -171,7 +171,9 @@ class LayeredTask(SnapshotTask):
                 records = sum(layer.items for layer in below[:merged_count]) - merged_tombstones
                 tombstones = sum(map(count_tombstones, self._fresh.parts)) + merged_tombstones
                 live_share = max(0.0, 1 - tombstones / max(1, records))
-                if live_share * sum(layer.bytes for layer in below[:merged_count]) > bytes_max:
+                # The estimate counts records, so it is far too high if a few large values were deleted.
+                is_tried_anyway = self.full_compaction and merged_count == wanted
+                if live_share * sum(layer.bytes for layer in below[:merged_count]) > bytes_max and not is_tried_anyway:
                     continue
                 with contextlib.suppress(LayerTooLarge):
                     layer = self._merge((*self._fresh.parts, *views[:merged_count]), merged_count, bytes_max)

@@ -6,10 +6,12 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from replica.client import connect_async
 from replica.node.availability import Condition
 from replica.node.replica import Replica
 from replica.storage.state.generations import StateDirectory
@@ -173,3 +175,49 @@ async def test_a_follower_without_space_for_a_snapshot_fetches_it_again(tmp_path
         assert refused
         assert restarted.engine.metrics.snapshots_installed == 1
         assert not restarted.failed.done()
+
+
+async def fill_and_delete(store, node: Replica, mebibytes: int) -> int:
+    """Put a few large values into a layer beside many small ones, delete them, and return the revision."""
+    await store.put_many({f"small/{number}": "" for number in range(2000)})
+    for number in range(mebibytes):
+        await store.put(f"large/{number}", bytes(MIB))
+    await node.snapshots.take()
+    assert node.snapshots.state_bytes() > mebibytes * MIB
+    return (await store.delete_range(prefix="large/")).revision
+
+
+@pytest.mark.heavy
+async def test_a_few_large_values_give_their_space_back_after_a_compaction(tmp_path: Path) -> None:
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        node = await cluster.leader()
+        async with connect_async(cluster.members[1][1], timeout_s=60) as store:
+            await store.compact(await fill_and_delete(store, node, 20))
+        await eventually(lambda: node.snapshots.state_bytes() < MIB, "the space comes back")
+
+
+@pytest.mark.heavy
+async def test_a_full_disk_names_the_missing_step_and_is_freed_by_it(tmp_path: Path, monkeypatch) -> None:
+    async def advice() -> str:
+        (status,) = await store.status()
+        return " ".join(status.warnings)
+
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        node = await cluster.leader()
+        async with connect_async(cluster.members[1][1], timeout_s=60) as store:
+            revision = await fill_and_delete(store, node, 4)
+            node.disk.storage.space.nearly_full = lambda removing=False: None if removing else "the disk is full"
+            free = SimpleNamespace(f_bavail=1, f_frsize=1)
+            system = SimpleNamespace(**vars(os) | {"statvfs": lambda _path: free})
+            monkeypatch.setattr("replica.storage.snapshots.store.os", system)
+            assert f"`synod compact {revision}`" in await advice()
+
+            await store.compact(revision)
+            await eventually(lambda: node.engine.health.lacks_space_to_merge, "an attempt")
+            assert "delete more and compact again" in await advice()
+
+            free.f_bavail = MIB  # enough for the live data, but not by an estimate from the number of records
+            await store.compact((await store.delete("small/0")).revision)
+            await eventually(lambda: node.snapshots.state_bytes() < MIB, "the space comes back")
