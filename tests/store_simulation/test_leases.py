@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from replica.client import LeaseLost, LeaseUnknown, LockLost, Put, connect_async
+from replica.wire.etcd import rpc_pb2 as pb
 
 from .cluster import start_cluster
 from .scripted import simulated
+from .sick_members_support import Client
 
 pytestmark = pytest.mark.heavy
 
@@ -92,3 +94,20 @@ async def test_leases_outlive_a_change_of_leaders_while_they_are_renewed_and_end
     leader.start()
     await cluster.wait_until_ready()
     await cluster.converge()
+
+
+@pytest.mark.parametrize("ttl_s", [10, 60])
+@simulated
+async def test_a_response_that_has_waited_states_only_the_ttl_that_is_left(ttl_s):
+    """The second request for lease 1 shares the renewal of the first, and is answered after those of all others."""
+    cluster = await start_cluster(replicas=1, settings={"limits.client_operations_per_s_max": 2})
+    client = Client(cluster.leader)
+    await client("", "LeaseGrant", ID=1, TTL=ttl_s)
+    requests = [pb.LeaseKeepAliveRequest(ID=lease) for lease in (*range(100, 106), 1, *range(106, 134), 1)]
+    stream = client.stream("", "LeaseKeepAlive", requests[0])
+    for request in requests[1:]:
+        stream.send(request)
+    last = [await stream.next() for _ in requests][-1]
+    assert (last.ID, 0 < last.TTL < ttl_s) == (1, ttl_s == 60)
+    await asyncio.sleep(max(0, last.TTL - 1))
+    assert ((await client("", "LeaseTimeToLive", ID=1)).TTL >= 0) == bool(last.TTL)

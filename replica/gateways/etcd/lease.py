@@ -88,7 +88,7 @@ class LeaseService:
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
         """Answer each request, in order, with the result of its renewal."""
         await self._store.authorizer.precheck(grant, [kv.KeepAlive(0)])
-        in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue()
+        in_flight: asyncio.Queue[Renewal | None] = asyncio.Queue()
         capacity = asyncio.Semaphore(RENEWALS_MAX)
 
         async def submit_renewals() -> None:
@@ -99,10 +99,8 @@ class LeaseService:
                         await self._linger()
                     await capacity.acquire()
                     if renewal.result is None:
-                        current = self._store.authorizer.refresh(grant)
-                        renewal.result = self._store.write(kv.KeepAlive(max(0, renewal.lease)), current)
-                        renewal.result.add_done_callback(retrieve_exception)
-                    in_flight.put_nowait((renewal.lease, renewal.result))
+                        self._propose(renewal, grant)
+                    in_flight.put_nowait(renewal)
                     submitted_at = clock()
             finally:
                 in_flight.put_nowait(None)
@@ -112,22 +110,35 @@ class LeaseService:
         submitter.add_done_callback(retrieve_exception)
         self._streams += 1
         try:
-            while (entry := await in_flight.get()) is not None:
+            while (renewal := await in_flight.get()) is not None:
                 capacity.release()
-                lease, renewed = entry
-                try:
-                    result = await renewed
-                except LeaseUnknown:
-                    yield pb.LeaseKeepAliveResponse(header=self._headers.now(), ID=lease, TTL=0)
-                else:
-                    yield pb.LeaseKeepAliveResponse(
-                        header=self._headers.at(result.revision), ID=lease, TTL=result.ttl_ms // 1000
-                    )
+                yield await self._respond(renewal, grant)
             await submitter  # raises an error of the request stream
         finally:
             self._streams -= 1
             submitter.cancel()
             await asyncio.wait([submitter])
+
+    def _propose(self, renewal: Renewal, grant: Grant | None) -> None:
+        renewal.proposed_at = asyncio.get_running_loop().time()
+        renewal.result = self._store.write(kv.KeepAlive(max(0, renewal.lease)), self._store.authorizer.refresh(grant))
+        renewal.result.add_done_callback(retrieve_exception)
+
+    async def _respond(self, renewal: Renewal, grant: Grant | None) -> pb.LeaseKeepAliveResponse:
+        """Return the response to one request. Its client counts the TTL from now, so the time since is deducted.
+
+        A TTL of 0 would say that the lease has ended. So a renewal that is used up is repeated.
+        """
+        while True:
+            assert renewal.result is not None
+            try:
+                result = await renewal.result
+            except LeaseUnknown:
+                return pb.LeaseKeepAliveResponse(header=self._headers.now(), ID=renewal.lease, TTL=0)
+            waited_s = int(asyncio.get_running_loop().time() - renewal.proposed_at)
+            if (left_s := result.ttl_ms // 1000 - waited_s) > 0 or not waited_s:
+                return pb.LeaseKeepAliveResponse(header=self._headers.at(result.revision), ID=renewal.lease, TTL=left_s)
+            self._propose(renewal, grant)
 
     async def _linger(self) -> None:
         """Wait for the next batch of renewals."""

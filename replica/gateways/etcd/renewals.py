@@ -3,7 +3,8 @@
 etcd's Go client sends a renewal again every half second until it is answered. If each copy waited for its own share of
 the limit, a short pause would start a backlog that grows for ever. So the requests for a lease that arrive before its
 renewal is proposed share that renewal, which is as good for them as a later one. No renewal then waits longer than the
-limit takes to renew each of the stream's leases once.
+limit takes to renew each of the stream's leases once. Responses keep the order of the requests, so a copy may be
+answered long after its renewal, and then states what is left of the TTL.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ class Renewal:
 
     lease: int
     result: asyncio.Future[Any] | None = None
-    """Set by the handler when it proposes the renewal."""
+    proposed_at: float = 0.0
+    """Both are set by the handler when it proposes the renewal."""
 
 
 async def unpaced(requests: AsyncIterator[pb.LeaseKeepAliveRequest]) -> AsyncGenerator[Renewal]:
