@@ -4,7 +4,7 @@ Each test begins a fault that is not yet detected, and then makes calls that the
 """
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from math import inf
 
 import pytest
@@ -205,6 +205,30 @@ async def test_an_upstream_that_stalls_too_hands_its_calls_back(ending):
     assert (await client("", "Range", key=b"held/8")).count == (ending == "wins")
 
 
+@pytest.mark.parametrize("recovers", [False, True])
+@pytest.mark.parametrize("ending", ["wins", "is cancelled"])
+@simulated
+async def test_a_lock_call_that_began_at_an_upstream_outlives_it(ending, recovers):
+    cluster, _, node = await start(replicas=5)
+    client = Client(node, metadata=())
+    async with AsyncExitStack() as stall:
+        await stall.enter_async_context(stalled(node))
+        waiter = asyncio.create_task(client("", "Lock", name=b"held", lease=8))
+        await asyncio.sleep(0.5)
+        upstream = upstream_of(cluster, node)
+        if recovers:
+            await stall.aclose()
+        upstream.kill()
+        await asyncio.sleep(5)
+        assert not waiter.done()
+        if ending == "wins":
+            await client("", "Unlock", key=b"held/7")
+            assert (await waiter).key == b"held/8"
+        else:
+            waiter.cancel()
+            await eventually(lambda: not cluster.leader.state.history.latest(b"held/8"), "the waiter leaves")
+
+
 @pytest.mark.parametrize("ending", ["wins", "is cancelled"])
 @simulated
 async def test_a_replica_that_waits_to_join_takes_no_claim_that_it_could_not_release(ending):
@@ -244,13 +268,14 @@ async def test_a_drained_replica_that_is_cut_off_has_its_upstream_release_a_clai
 async def test_an_upstream_that_is_cut_off_from_the_origin_takes_its_waiter_out_of_the_queue():
     cluster, _, node = await start(replicas=5)
     async with stalled(node):
-        waiter = asyncio.create_task(Client(node, metadata=())("", "Lock", name=b"held", lease=8))
         await asyncio.sleep(0.5)
         upstream = upstream_of(cluster, node)
+        waiter = asyncio.create_task(Client(node, metadata=())("", "Lock", name=b"held", lease=8))
+        while not cluster.leader.state.history.latest(b"held/8"):
+            await asyncio.sleep(0.00005)
         with faults.partition([node.machine], [upstream.machine]):
-            async with stalled(upstream):
-                await asyncio.sleep(5)
-                assert not cluster.leader.state.history.latest(b"held/8")
+            await asyncio.sleep(5)
+            assert not cluster.leader.state.history.latest(b"held/8")
         with pytest.raises(RpcError, match=errors.TIMED_OUT.text):
             await waiter
 

@@ -57,10 +57,13 @@ class AdmissionController:
         self._store.check()
         return self._charge(method, caller, self._identify(caller))
 
-    async def run_unary(self, method: Method, request: Any, caller: Caller, state: CallState) -> Any:
+    async def run_unary(
+        self, method: Method, request: Any, caller: Caller, state: CallState, *, hands_back: bool = False
+    ) -> Any:
         """Admit or resume a unary call, and return its response. Raises `RpcError` or `SynodError`.
 
-        If that is `InterruptedAt`, the ``state`` has what the next member needs.
+        If that is `InterruptedAt`, the ``state`` has what the next member needs. A call that ``hands_back`` raises
+        it before a long wait, so that the replica which has forwarded it can go on without this one.
         """
         if not (method.diagnostic and self._store.engine.availability.fault):
             self._store.check()
@@ -70,8 +73,9 @@ class AdmissionController:
         try:
             if state.position is None:
                 grant = await self._authenticate_call(method, caller)
+                begin = method.continuation.begin if hands_back and method.continuation is not None else None
                 with self.log.audit(method, request, caller, grant):
-                    return await method.handler(request, self._charge(method, caller, grant))
+                    return await (begin or method.handler)(request, self._charge(method, caller, grant))
             if method.continuation is None or type(state.position) is not method.continuation.kind:
                 raise invalid_position()
             grant = await self._authenticate_lasting(method, caller, state.login)

@@ -6,7 +6,7 @@ repeat, and a made-up position shows a caller nothing that it may not read.
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -37,6 +37,10 @@ class Queued(msgspec.Struct, frozen=True, tag="queued"):
 
 
 Position: TypeAlias = Committed | Queued
+
+
+JOINED: Final = "the call has joined its queue"
+"""The reason of an `InterruptedAt` that hands a call back although this member goes on serving."""
 
 
 class InterruptedAt(Interrupted):

@@ -100,6 +100,8 @@ class Continuation(NamedTuple):
     """Returns the response, and writes nothing."""
     abandon: Callable[[Any, Any, float], None] | None = None
     """Undoes the write of a call that has failed, after a delay in seconds. At most one replica may call it, once."""
+    begin: Callable[[Any, Grant | None], Awaitable[Any]] | None = None
+    """Like the handler, but raises `InterruptedAt` right after the write. It takes the request and the grant."""
 
 
 class Method(msgspec.Struct, frozen=True):

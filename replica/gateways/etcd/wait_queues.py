@@ -8,7 +8,8 @@ has long repeated the call with the same lease, and holds the lock through the s
 key: it releases its claim on it (`replica.kv.claims`). Where it cannot, the key stays until its lease ends.
 
 A waiting call that moves keeps its one claim. The member at which it resumes only waits, and never releases that
-claim: the replica to which the client is connected does, because it alone knows whether the call has failed.
+claim: the replica to which the client is connected does, because it alone knows whether the call has failed. So a call
+that is forwarded from its start only joins at the upstream, and then resumes like one that has moved.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from replica.node.clients.access import SYSTEM_GRANT, Grant
 from . import errors
 from .alarms import Alarms
 from .lease import grant_random_id
-from .positions import InterruptedAt, Queued, invalid_position
+from .positions import JOINED, InterruptedAt, Queued, invalid_position
 from .queue_view import range_of
 from .queue_waiters import QueueWaiters
 from .services import Continuation, retrieve_exception
@@ -64,8 +65,13 @@ class WaitQueues:
         self._waiters: dict[bytes, QueueWaiters] = {}
         self._leaving: set[asyncio.Task[None]] = set()
 
-    async def acquire(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> QueueEntry:
-        """Join a queue and wait to be first. Each lease has at most one entry. Raises `RpcError` or `SynodError`."""
+    async def acquire(
+        self, name: bytes, lease: int, value: bytes, grant: Grant | None, *, waits: bool = True
+    ) -> QueueEntry:
+        """Join a queue and wait to be first. Each lease has at most one entry. Raises `RpcError` or `SynodError`.
+
+        Unless the call ``waits``, that is `InterruptedAt` once it has joined.
+        """
         if lease < 0:
             raise errors.LEASE_NOT_FOUND.error()
         await self._store.authorizer.precheck(grant, [range_of(name)])
@@ -88,12 +94,15 @@ class WaitQueues:
             if not joined.succeeded and (adopted := joined.results[0].item).value != value:
                 await self._store.write(kv.Put(key, value, lease, adopted.mod_revision), grant)
             position = Queued(lease, _create_revision(joined), bool(own_lease))
-            return await self._wait(name, position, self._store.authorizer.outlive_login(grant))
+            grant = self._store.authorizer.outlive_login(grant)
+            if waits:
+                return await self._wait(name, position, grant)
         except InterruptedAt:
             raise
         except (Exception, asyncio.CancelledError):
             self._spawn(self._leave_once_joined(name, lease, joining, owns_lease=bool(own_lease)))
             raise
+        raise InterruptedAt(JOINED, position, grant)
 
     def continuation(self, respond: Callable[[Any, QueueEntry], Message]) -> Continuation:
         """Return the rest of a method whose request has a ``name`` and a ``lease``."""
@@ -107,7 +116,10 @@ class WaitQueues:
         def abandon(request: Any, position: Queued, delay_s: float) -> None:
             self._spawn(self._leave(request.name, position, delay_s))
 
-        return Continuation(Queued, resume, abandon)
+        async def begin(request: Any, grant: Grant | None) -> None:
+            await self.acquire(request.name, request.lease, getattr(request, "value", b""), grant, waits=False)
+
+        return Continuation(Queued, resume, abandon, begin)
 
     def _spawn(self, leave: Coroutine[Any, Any, None]) -> None:
         leaving = asyncio.create_task(leave)

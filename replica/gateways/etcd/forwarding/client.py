@@ -15,7 +15,7 @@ from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.admission import TOKEN_FIELDS
-from replica.gateways.etcd.positions import Position
+from replica.gateways.etcd.positions import JOINED, Position
 from replica.gateways.etcd.responses import Body, EncodedResponse, ResponseTooLarge
 from replica.gateways.etcd.services import JOINED_BYTES_MAX, Caller, CallState, Method, SerializedMessage
 from replica.gateways.store import Store
@@ -233,7 +233,7 @@ class _UpstreamCall:
         if ANSWERED in trailers:
             self._error = RpcError(status, details)
         elif (handed := dict(trailers).get(POSITION_FIELD)) is not None:
-            self.lost, self._error = True, self._take_position(handed, details)
+            self.lost, self._error = details != JOINED, self._take_position(handed, details)
         elif status is not Status.OK:
             self.lost = True
             # `refused` is about the channel's last connection, which is this call's only if that never opened.

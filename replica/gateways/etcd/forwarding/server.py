@@ -155,7 +155,7 @@ class ForwardingServer:
             else:
                 request = _parse(method, await anext(messages, b""))
             if not method.streams:
-                await self._serve_unary(method, request, caller, state, context)
+                await self._serve_unary(method, request, caller, state, context, hands_back=header.takes_position)
                 return
             async with aclosing(self._admission.run_stream(method, request, caller, login)) as responses:
                 async for response in responses:
@@ -174,11 +174,18 @@ class ForwardingServer:
             raise RpcError(answer.status, answer.details(), (ANSWERED,)) from None
 
     async def _serve_unary(
-        self, method: Method, request: Message, caller: CallerInfo, state: CallState, context: Context
+        self,
+        method: Method,
+        request: Message,
+        caller: CallerInfo,
+        state: CallState,
+        context: Context,
+        *,
+        hands_back: bool,
     ) -> None:
         self.unary_calls += 1
         try:
-            response = await self._admission.run_unary(method, request, caller, state)
+            response = await self._admission.run_unary(method, request, caller, state, hands_back=hands_back)
         finally:
             self.unary_calls -= 1
         if not isinstance(response, EncodedResponse):
