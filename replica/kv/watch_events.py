@@ -32,6 +32,8 @@ class WatchFilter(msgspec.Struct, frozen=True):
     puts: bool = True
     deletes: bool = True
     previous: bool = False
+    previous_after: int = 0
+    """Only later events have previous values. It is set for a watch that asks to start at the compacted revision."""
 
     def holds(self, key: bytes) -> bool:
         """Return True if the key is in the watched range."""
@@ -45,10 +47,14 @@ class WatchFilter(msgspec.Struct, frozen=True):
         history.meter.records += 1
         if not (self.puts if item.version else self.deletes):
             return None
-        if not self.previous:
+        if not self.previous or revision <= max(self.previous_after, history.gc_floor, 1):
             return WatchEvent(item)
-        before = item.mod_revision - 1
-        return WatchEvent(item, history.at(item.key, before) if before >= max(history.compacted, 1) else None)
+        return WatchEvent(item, history.at(item.key, revision - 1))
+
+    def can_continue(self, history: History, after: int) -> bool:
+        """Return True if all events after a revision are still known, with the previous values that they are owed."""
+        needs_previous = self.previous and after >= self.previous_after
+        return after >= history.gc_floor if needs_previous else history.has_changes_after(after)
 
 
 def event_bytes(event: WatchEvent) -> int:

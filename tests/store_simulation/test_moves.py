@@ -21,6 +21,7 @@ from . import faults
 from .cluster import eventually, start_cluster
 from .scripted import simulated
 from .sick_members_support import THREADED, Client, is_forwarding, stalled
+from .sickness import run_at
 
 pytestmark = pytest.mark.heavy
 
@@ -370,6 +371,32 @@ async def test_a_compaction_before_the_stall_is_detected_cancels_no_watch():
         late = Client(node).stream("", "Watch", pb.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
         assert [(await late.next()).compact_revision for _ in range(2)] == [0, compacted]
     await eventually(lambda: not any(each.state.gc_pending for each in cluster.nodes), "the garbage collection")
+
+
+@pytest.mark.parametrize("physical", [False, True])
+@simulated
+async def test_a_watch_that_moves_after_a_compaction_gets_its_previous_values_or_ends(physical):
+    cluster, healthy, node = await start()
+    await healthy("", "Put", key=b"watched", value=b"old")
+    await asyncio.sleep(0.2)
+    watch = await Client(node).watch(key=b"watched", prev_kv=True)
+    async with undetected_stall(cluster, node):
+        await healthy("", "Put", key=b"watched", value=b"new")
+        last = (await healthy("", "DeleteRange", key=b"watched")).header.revision
+        for member in cluster.nodes if physical else ():
+            if member is not node:
+                await run_at(member, member.engine.spawn, collect_soon(member))
+        await healthy("", "Compact", revision=last)
+        response = await watch.next()
+    if physical:
+        assert response.compact_revision == last
+    else:
+        assert [event.prev_kv.value for event in response.events] == [b"old", b"new"]
+
+
+async def collect_soon(node):
+    await asyncio.sleep(0.1)
+    await node.replica.snapshots.collect_garbage()
 
 
 @simulated

@@ -274,7 +274,7 @@ class _WatchStream:
         if is_compacted and not WatchRelay.is_resumed(request):
             self._end(id_, compacted=True)
         elif not (watch.spec.no_puts and watch.spec.no_deletes) and not interval.empty:  # else it has no events
-            self._open(watch, resumed=bool(is_compacted))
+            self._open(watch, resumed=WatchRelay.is_resumed(request))
 
     def _open(self, watch: _Watch, *, resumed: bool = False) -> None:
         stream, progress = self._client_stream, watch.progress
@@ -432,7 +432,7 @@ class _WatchStream:
         if ended.code == wire.Code.SLOW:
             watch.spec.revision = ended.revision
             watch.partial.clear()
-            self._open(watch)
+            self._open(watch, resumed=watch.spec.previous)  # a new watch would be owed no previous value at first
         elif ended.code == wire.Code.UNAVAILABLE:
             watch.spec.revision, self._interruption = max(watch.spec.revision, ended.revision), ended.message
         elif ended.code == wire.Code.COMPACTED:

@@ -212,8 +212,9 @@ class Watches:
             return
         history = self._history()
         first = request.revision or history.revision + 1
+        previous_after = first if request.previous and first == history.compacted and not resumed else 0
         selection = WatchFilter(
-            request.first, request.last, not request.no_puts, not request.no_deletes, request.previous
+            request.first, request.last, not request.no_puts, not request.no_deletes, request.previous, previous_after
         )
         group = self._groups.get(selection)
         if group is None:
@@ -229,7 +230,7 @@ class Watches:
         self.count += 1
         self._metrics.watches_opened += 1
         is_compacted = first < history.compacted or (first == history.compacted and not from_compacted)
-        if is_compacted and not (resumed and history.has_changes_after(first - 1)):
+        if is_compacted and not (resumed and selection.can_continue(history, first - 1)):
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
             stream.wake()
             return
@@ -387,10 +388,7 @@ class Watches:
     def _scan_slice(self, history: History) -> None:
         """Advance the live revision over one slice of new writes, and begin the fan-out of their events."""
         first = self._live_revision + 1
-        if (
-            not history.has_changes_after(self._live_revision)
-            or history.revision - self._live_revision > LIVE_WRITES_MAX
-        ):
+        if self._live_revision < history.gc_floor or history.revision - self._live_revision > LIVE_WRITES_MAX:
             self._demote([watch for group in self._groups.values() for watch in live_watches(group)])
             self._live_revision = history.revision
             return
@@ -549,7 +547,7 @@ class Watches:
         self._wakeups.run()
 
     def _send_page(self, history: History, group: WatchGroup, place: WatchCursor, watches: list[Watch]) -> None:
-        if not history.has_changes_after(place.after):
+        if not group.selection.can_continue(history, place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
                 self._wakeups.add(watch.stream, 1, 0)
