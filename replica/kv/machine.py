@@ -26,7 +26,7 @@ from .auth.changes import apply_auth
 from .auth.command import unwrap_authorized
 from .auth.records import Rights
 from .auth.rights import has_full_access
-from .auth.state import AuthState
+from .auth.state import ANONYMOUS, AuthState
 from .batches import MalformedOperation, Payload, unpack
 from .evaluation import ITEM_BYTES, Evaluation
 from .execution import CROWDED, MALFORMED, SESSION_UNKNOWN, Execution
@@ -48,6 +48,7 @@ from .operations import (
     Got,
     LeaseOperationBase,
     ReadOperation,
+    ReasonCode,
 )
 from .outcomes import Outcome
 from .plain_puts import PlainPuts, plain_puts_in
@@ -313,7 +314,8 @@ class StateMachine:
         """Fail a command that may not use its session, without reading or recording any result."""
         owner = self.auth.session_owner(principal) if isinstance(rights, str) else rights.subject
         if not owner:
-            outcome = self._fail_all(command, Failure.UNAUTHENTICATED, str(rights))
+            detail = ReasonCode.ANONYMOUS if rights is ANONYMOUS else 0
+            outcome = self._fail_all(command, Failure.UNAUTHENTICATED, str(rights), detail)
             outcome.audited = list(
                 zip([principal], unpack(command.payload).operations, outcome.results(), strict=False)
             )
@@ -336,8 +338,8 @@ class StateMachine:
             authorized=authorized,
         )
 
-    def _fail_all(self, command: AppliedCommand, code: str, message: str) -> Outcome:
-        answers: list[AnyResult] = [Failed(self.history.revision, code, message)] * command.count
+    def _fail_all(self, command: AppliedCommand, code: str, message: str, detail: int = 0) -> Outcome:
+        answers: list[AnyResult] = [Failed(self.history.revision, code, message, detail)] * command.count
         return Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=answers)
 
     # ------------------------------------------------------------------------------------------------------- reading

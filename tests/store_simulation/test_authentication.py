@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import synod
-from replica.client.errors import MaybeCommitted
+from replica.client.errors import MaybeCommitted, Unauthenticated
 from replica.kv.operations import Added
 
 from . import faults
@@ -35,3 +35,26 @@ async def test_a_client_with_a_password_is_served_if_it_connects_while_authentic
     await enabling
     # A write that was proposed anonymously, but is ordered after the change, is in flight and may fail.
     assert {type(outcome) for outcome in outcomes} - {MaybeCommitted} == {Added}, outcomes
+
+
+@pytest.mark.parametrize("password", [PASSWORD, "", "wrong"])
+@simulated
+async def test_a_write_that_is_ordered_just_after_enabling_counts_with_its_clients_password(password):
+    cluster = await start_cluster(replicas=1)
+    (node,) = cluster.nodes
+    admin = cluster.connect()
+    store = synod.connect_async(node.endpoint, **{"user": "root", "password": password} if password else {})
+    await admin.auth.add_user("root", PASSWORD)
+    await admin.auth.grant_role("root", "root")
+    await store.add("count", 1)
+    with faults.pause(node.process):
+        enabling = asyncio.create_task(admin.auth.enable())
+        await asyncio.sleep(0.1)
+        write = store.add("count", 1)
+        await asyncio.sleep(0.1)
+    await enabling
+    if password == PASSWORD:
+        assert (await write).value == 2
+    else:
+        with pytest.raises(Unauthenticated):
+            await write

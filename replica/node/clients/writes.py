@@ -242,6 +242,10 @@ class Writes:
         sent = stream.in_flight.pop(outcome.sequence, None)
         if sent is not None:
             self._subtract(stream, *sent)
+        if outcome.audited and _was_sent_too_early(stream, outcome):
+            batch = wire.Run(first_sequence=outcome.sequence, count=outcome.count)
+            self.refuse(stream, batch, wire.Code.UNAVAILABLE, "authentication was enabled: reconnect")
+            return
         if stream.requests is not None:
             stream.requests.end_write(outcome.sequence)
         stream.put_outcome(outcome)
@@ -285,6 +289,19 @@ class Writes:
         for count, size in stream.in_flight.values():
             self._subtract(stream, count, size)
         stream.in_flight.clear()
+
+
+def _was_sent_too_early(stream: ClientStream, outcome: Outcome) -> bool:
+    """Return True if a command was denied as anonymous, although its client may have sent credentials.
+
+    Those are ignored until authentication is enabled, which may be ordered just before the command. The session records
+    nothing of such a command, so the client can send it again on a stream that has verified them.
+    """
+    client, first = stream.credentials, outcome.results()[0]
+    if client is None or not (client.token or client.certificate or client.forwarded):
+        return False
+    anonymous = kv.Failure.UNAUTHENTICATED, kv.ReasonCode.ANONYMOUS
+    return isinstance(first, kv.Failed) and (first.code, first.detail) == anonymous
 
 
 def _payload_bytes(commands: list[Command]) -> int:
