@@ -11,10 +11,12 @@ import pytest
 
 from replica.gateways.etcd import errors
 from replica.gateways.etcd.forwarding import client as forwarding_client
+from replica.node.availability import Condition
 from replica.node.clients.watches import Watches
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import election_pb2
 from replica.wire.etcd import rpc_pb2 as pb
+from replica.wire.typed import Code
 from tests.support.etcd_auth import READWRITE
 
 from . import faults
@@ -397,6 +399,26 @@ async def test_a_watch_that_moves_after_a_compaction_gets_its_previous_values_or
 async def collect_soon(node):
     await asyncio.sleep(0.1)
     await node.replica.snapshots.collect_garbage()
+
+
+@simulated
+async def test_an_observer_moves_from_a_replica_that_can_no_longer_verify_its_rights():
+    cluster, healthy, node = await start(authentication=True)
+    observer = Client(node, TOKENS, metadata=()).stream("root", "Observe", election_pb2.LeaderRequest(name=b"vacant"))
+    await asyncio.sleep(0.2)
+    await healthy("root", "Put", key=b"k")  # the observer has a position to report when it is interrupted
+    await asyncio.sleep(0.05)
+    with faults.partition([node.machine], [cluster.leader.machine]):
+        await run_at(node, isolate, node)
+        await asyncio.sleep(3)
+        await healthy("root", "Campaign", name=b"vacant", lease=8, value=b"won")
+        assert (await observer.next()).kv.value == b"won"
+
+
+def isolate(node):
+    node.replica.housekeeper._unready_since = -inf
+    node.engine.availability.set(Condition.ISOLATED)
+    node.engine.watches.end_all(Code.UNAVAILABLE, "isolated")
 
 
 @simulated

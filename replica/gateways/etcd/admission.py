@@ -218,6 +218,11 @@ class AdmissionController:
                         guard.idle = True
         except (RpcError, SynodError) as error:
             self.log.record_failure(method, caller, grant, error)
+            # A guard may notice the isolation before the handler does. A relay without a checkpoint needs nothing more
+            # from the handler, so its stream can move.
+            can_move = method.relay is not None and method.relay.checkpoint is None
+            if can_move and type(error) is Unavailable and self._access.cut_off:
+                raise Interrupted(error.reason) from None
             raise _to_stream_end(error, grant) from None
 
     @contextmanager
