@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from replica.gateways.barrier import ReadBarrier
-from replica.gateways.etcd import transaction_runner
+from replica.gateways.etcd import comparison_budget, transaction_runner
 from replica.gateways.store import Store
 from replica.kv import evaluation
 from replica.kv.features import SUPPORTED_LEVEL
@@ -110,3 +110,16 @@ async def test_concurrent_puts_succeed_although_they_keep_more_than_a_batch_may(
     await asyncio.gather(*(go.call("KV/Put", key=key, ignore_value=True) for key in keys))
     found = await go.call("KV/Range", key=b"a", range_end=b"d")
     assert [(each.value, each.version) for each in found.kvs] == [(b"kept", 2)] * 3
+
+
+@simulated
+async def test_wide_comparisons_enter_the_log_a_few_at_a_time():
+    comparison_budget.KEYS_IN_FLIGHT_MAX = 25
+    cluster = await start_cluster(delay_s=0.01)
+    store, go = cluster.connect(), GoClient(cluster, Random(0), "")
+    await store.put_many({f"jobs/{number}": "" for number in range(10)})
+    before = (await go.call("KV/Put", cluster.leader, key=b"other")).header.revision
+    wide = asyncio.gather(*(go.call("KV/Txn", cluster.leader, **PREFIX) for _ in range(30)))
+    await asyncio.sleep(0.001)
+    assert (await go.call("KV/Put", cluster.leader, key=b"other")).header.revision <= before + 3
+    assert all(each.succeeded for each in await wide)

@@ -33,6 +33,7 @@ from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 
 from . import errors, optimistic
+from .comparison_budget import ComparisonBudget
 from .headers import Headers
 from .long_bounds import shorten_bounds
 from .positions import Committed, InterruptedAt, invalid_position
@@ -51,6 +52,7 @@ class TransactionRunner:
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._headers = headers
+        self._comparisons = ComparisonBudget(store)
 
     async def decide(self, parsed: ParsedTransaction, grant: Grant | None) -> kv.NestedTransacted:
         """Choose the branches, and commit their writes."""
@@ -79,7 +81,8 @@ class TransactionRunner:
     async def _commit_nested(self, parsed: ParsedTransaction, grant: Grant | None) -> kv.NestedTransacted | None:
         """Return None if it was refused for a reason that may not apply to its chosen branches alone."""
         try:
-            done: kv.NestedTransacted = await self._commit(parsed, parsed.native, grant)
+            async with self._comparisons.admit(parsed):
+                done: kv.NestedTransacted = await self._commit(parsed, parsed.native, grant)
         except ConditionFailed:
             raise errors.KEY_NOT_FOUND.error() from None
         except (TooLarge, StorageFull, Unsupported):
