@@ -44,7 +44,6 @@ x-settings: &settings
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
   SYNOD_ETCD_ENABLED: "true"
-  SYNOD_COMPACTION_INITIAL_KEEP_S: "3600" # a new store keeps an hour of old revisions; see `synod retention`
   # Clients send their files to the console, from the host or from a container; `synod md root` overrides this.
   SYNOD_ARTIFACT_ROOT_LOCATION: /artifacts
   SYNOD_ARTIFACT_ROOT_CONSOLES: "http://127.0.0.1:${CONSOLE_PORT:-8400},http://console:8400"

@@ -202,6 +202,7 @@ class SynodTarget(Target):
         if not shape.batching:
             node["batching"] = False
         node.setdefault("enable_fault_injection", True)
+        node["compaction"] = {"initial_keep_s": 0.0} | dict(node.get("compaction", {}))  # etcd keeps its history too
         return Cluster.create(
             directory / "cluster",
             replicas=self.replicas,

@@ -18,7 +18,7 @@ from .store import Reader
 KEY: Final = SYSTEM_PREFIX + b"retention"
 
 DEFAULT_KEEP_S: Final = 3600.0
-"""The retention of a new local store, and the default of ``synod retention on``."""
+"""The default of ``synod retention on``."""
 
 RECORDS_PER_PAUSE: Final = 256
 

@@ -38,7 +38,7 @@ from replica.wire import typed as wire
 from .administration.retention import RetentionManager
 from .availability import Condition
 from .cluster.epochs import EpochSwitcher
-from .config import MemberConfig, NodeConfig, ProtocolConfig
+from .config import CompactionPolicy, MemberConfig, NodeConfig, ProtocolConfig
 from .engine import Engine
 from .errors import BadDataDirectory, DataDamaged, NodeFailure
 from .mainloop.interfaces import LoopHooks
@@ -383,5 +383,6 @@ def embedded_config(data: str, durability: str = "sync") -> NodeConfig:
         protocol=ProtocolConfig(name="null"),
         durability="none" if durability == "none" else "sync",
         sync_mode="inline",
+        compaction=CompactionPolicy(initial_keep_s=0.0),
         bootstrap=True,
     )

@@ -79,6 +79,7 @@ class Nodes:
             "listen.client": client,
             "log.level": "error",
             "enable_fault_injection": True,
+            "compaction.initial_keep_s": 0,  # recording it would take the first revision
             "storage.log_map_bytes": 1 << 30,
             "storage.state_map_bytes": 1 << 30,
             **self.settings,

@@ -209,9 +209,9 @@ class CompactionPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     """Revisions younger than this many seconds stay readable."""
     every_s: float = 60.0
     """Seconds between the leader's compaction checks."""
-    initial_keep_s: float = 0.0
+    initial_keep_s: float = 3600.0
     """Like ``keep_s``, but recorded in a store that was never written, and without effect on any other. Ignored if a
-    bound is set.
+    bound is set. With 0, a new store keeps all revisions.
     """
 
     @property

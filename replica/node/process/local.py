@@ -21,10 +21,8 @@ from typing import Final
 import msgspec
 
 from replica.files.atomic_files import write_atomically
-from replica.kv.retention import DEFAULT_KEEP_S
 from replica.node.clients.access import hash_token
 from replica.node.config import (
-    CompactionPolicy,
     Listen,
     LogConfig,
     MemberConfig,
@@ -61,7 +59,6 @@ async def serve(directory: Path, idle_s: float) -> None:
         protocol=ProtocolConfig(name="null"),
         security=SecurityConfig(tokens=str(tokens)),
         log=LogConfig(level="warning"),
-        compaction=CompactionPolicy(initial_keep_s=DEFAULT_KEEP_S),
         bootstrap=True,
     )
     configure_standard_logging(config.log)
