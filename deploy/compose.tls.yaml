@@ -16,6 +16,8 @@ x-secured: &secured
 
 x-settings: &settings
   <<: *client
+  SYNOD_SECURITY_ALLOW_PLAIN_TEXT: "false"
+  SYNOD_SECURITY_ALLOW_ANONYMOUS: "true" # until `synod auth enable`: the console and the host count as other machines
   SYNOD_SECURITY_PEER_AUTHORITY: /certs/authority.pem
   SYNOD_ARTIFACT_ROOT_CONSOLES: "https://127.0.0.1:${CONSOLE_PORT:-8400},https://console:8400"
 

@@ -43,6 +43,7 @@ x-settings: &settings
   SYNOD_LISTEN_PEER: "0.0.0.0:7101"
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
+  SYNOD_SECURITY_ALLOW_PLAIN_TEXT: "true" # the network is private, and ports are published on loopback
   SYNOD_ETCD_ENABLED: "true"
   # Clients send their files to the console, from the host or from a container; `synod md root` overrides this.
   SYNOD_ARTIFACT_ROOT_LOCATION: /artifacts

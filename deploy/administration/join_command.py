@@ -7,6 +7,7 @@ import shlex
 
 from deploy.administration import admin
 from deploy.administration.members import Members
+from replica.node.config.exposure import ALLOW_PLAIN_TEXT
 
 
 def describe_join(members: Members, access: admin.Access, *, client: str, peer: str, replica: int | None) -> str:
@@ -20,7 +21,7 @@ def describe_join(members: Members, access: admin.Access, *, client: str, peer: 
         note = f" and the other members' security settings, which could not be read ({error})"
     else:
         settings, unused = dict(reply.settings), reply.unused_replica
-        secured = any(path.startswith("security.") for path in settings)
+        secured = any(path.startswith("security.") for path in settings.keys() - {ALLOW_PLAIN_TEXT})
         note = ", its own certificate, and copies of the other files named here" if secured else ""
     replica = replica or unused
     for path in settings:

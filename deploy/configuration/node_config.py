@@ -9,6 +9,19 @@ from typing import Any
 import tomli_w
 
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
+from replica.client.transport.tls import is_loopback
+from replica.node.config import variable_of
+from replica.node.config.exposure import ALLOW_PLAIN_TEXT
+
+
+def environment(layout: ClusterLayout, replica: ReplicaLayout) -> dict[str, str]:
+    """Return the variables that a replica needs in a container or a namespace, where it listens beyond loopback.
+
+    They are not in its file, because the last release's replicas ignore an unknown variable but refuse an unknown key.
+    """
+    if layout.system != "synod" or layout.tls or is_loopback(replica.peer):
+        return {}
+    return {variable_of(ALLOW_PLAIN_TEXT): "true"}
 
 
 def render(

@@ -30,7 +30,7 @@ import msgspec
 
 from deploy.administration import etcd
 from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.configuration.node_config import render
+from deploy.configuration.node_config import environment, render
 from deploy.drivers import relay_control, start_script, user_protocol
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.drivers.engine import docker, docker_command, run
@@ -355,6 +355,7 @@ def compose(layout: ClusterLayout) -> str:
             f"    container_name: {json.dumps(replica.unit)}",
             f"    labels: {label}",
             f"    command: {json.dumps(command)}",
+            f"    environment: {json.dumps(environment(layout, replica))}",
             f"    volumes: {json.dumps(mounts)}",
             "    stop_grace_period: 15s",
             '    cap_drop: ["ALL"]',

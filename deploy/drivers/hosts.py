@@ -24,6 +24,7 @@ from typing import Final, TypeVar
 
 from deploy.configuration.hosts import Host
 from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.configuration.node_config import environment
 from deploy.drivers import docker as local
 from deploy.drivers import start_script, user_protocol
 from deploy.drivers.base import METRICS_PORT_OFFSET, PEER_PORT_OFFSET, Driver, DriverError, EngineUnreachable
@@ -240,6 +241,7 @@ def _create_replica(layout: ClusterLayout, replica: ReplicaLayout) -> None:
         *("create", "--name", replica.unit, *local.label_flags(layout), "--volume", f"{replica.unit}:/data"),
         *("--network", local.network_name(layout), "--ip", local.address_of(layout, replica)),
         *(f"--publish={address}:{port}" for address, port in ports.items() if address),
+        *(f"--env={name}={value}" for name, value in environment(layout, replica).items()),
         *("--cap-drop", "ALL", "--security-opt", "no-new-privileges:true", "--no-healthcheck"),
         *(privileges if start_script.is_needed(layout) else ()),
         *("--entrypoint", program, layout.replica_image, *arguments),

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from deploy.administration import etcd
 from deploy.configuration.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
-from deploy.configuration.node_config import render
+from deploy.configuration.node_config import environment, render
 from deploy.drivers.base import Driver, DriverError
 from deploy.emulation import disk_faults
 from replica.system.children import python_command
@@ -68,7 +68,9 @@ class ProcessDriver(Driver):
             command = disk_faults.intercepted(command, _sync_delay_file(folder, replica))
         command = wrap(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
-            replica.process = _spawn(command, nothing.fileno(), log.fileno())
+            replica.process = _spawn(
+                command, _environment() | environment(layout, replica), nothing.fileno(), log.fileno()
+            )
         with contextlib.suppress(OSError):  # the layout, which is saved next, has it too
             (home / PID_FILE).write_text(f"{replica.process}\n", encoding="ascii")
         replica.formatted = True
@@ -199,19 +201,17 @@ def _sync_delay_file(folder: Path, replica: ReplicaLayout) -> Path:
     return _home(folder, replica) / "sync-delay"
 
 
-def _spawn(command: list[str], source: int, sink: int) -> int:
+def _spawn(command: list[str], variables: dict[str, str], source: int, sink: int) -> int:
     """Start a process that terminal signals do not reach, and return its id.
 
     `subprocess.Popen` is avoided because it warns about a child that outlives its parent.
     """
     files = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, sink, 1), (os.POSIX_SPAWN_DUP2, sink, 2)]
     try:
-        return os.posix_spawn(command[0], command, _environment(), file_actions=files, setsid=True)
+        return os.posix_spawn(command[0], command, variables, file_actions=files, setsid=True)
     except NotImplementedError:  # a Python that was built against an old C library, as conda's is
         # A process group would not do: Linux shares CPU time among sessions first, which would change benchmarks.
-        child = subprocess.Popen(
-            command, stdin=source, stdout=sink, stderr=sink, env=_environment(), start_new_session=True
-        )
+        child = subprocess.Popen(command, stdin=source, stdout=sink, stderr=sink, env=variables, start_new_session=True)
         child.returncode = 0  # so that `subprocess` neither warns about it nor waits for it
         return child.pid
 

@@ -73,6 +73,8 @@ spec:
               value: 0.0.0.0:7001
             - name: SYNOD_LISTEN_METRICS
               value: 0.0.0.0:7201
+            - name: SYNOD_SECURITY_ALLOW_PLAIN_TEXT # every pod that reaches a replica can read and change everything
+              value: "true"
             - name: SYNOD_LOG_FORMAT
               value: json
             - name: SYNOD_LOG_ANNOUNCE # every line of the pod's log is JSON

@@ -52,6 +52,7 @@ from .clients.request_log import RequestLog
 from .clients.sessions import Sessions
 from .clients.watches import Watches
 from .config import NodeConfig
+from .config.exposure import awaits_authentication
 from .config.memory import lowered_by
 from .errors import BadDataDirectory, DataDamaged, NodeFailure
 from .leader.changes import LeaderChanges
@@ -127,7 +128,13 @@ class Engine:
         self.availability = Availability()
         self.features = FeatureGate(config.replica, on_features_changed)
         self.protocols = InstalledProtocols(config.replica, config.protocol.name, on_features_changed)
-        self.access = AccessControl(tokens, self.features, self.availability, AuditLog(lambda: self.log, metrics))
+        self.access = AccessControl(
+            tokens,
+            self.features,
+            self.availability,
+            AuditLog(lambda: self.log, metrics),
+            awaits_authentication=awaits_authentication(config.security),
+        )
         self.learners = Learners()
         self.clock = now
         """The protocol's clock, on which `link_monitor` must be kept too."""

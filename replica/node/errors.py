@@ -29,7 +29,7 @@ class BadDataDirectory(NodeFailure):
 
 
 class BadSecurity(NodeFailure):
-    """A configured certificate, key or token file is unusable."""
+    """A configured certificate, key or token file is unusable, or a listener lacks TLS without permission."""
 
     exit_status = EXIT_BAD_CONFIGURATION
 

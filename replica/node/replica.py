@@ -40,6 +40,7 @@ from .cluster.snapshot_fetcher import SnapshotFetcher
 from .cluster.snapshot_server import SnapshotServer
 from .cluster.upgrade import Upgrader, UpgradeState
 from .config import NodeConfig, TlsConfig
+from .config.exposure import plain_text_problem
 from .engine import Engine
 from .errors import BadSecurity, CannotListen
 from .maintenance.consistency_check import CheckResult, Collect, ConsistencyChecker, Prepare
@@ -117,6 +118,8 @@ class Replica:
     ) -> None:
         """Without ``finalize_upgrades`` the data directory keeps its feature level. Raises `BadSecurity`."""
         assert make_gateway is not None or not config.etcd.enabled, "etcd.enabled needs a gateway factory"
+        if problem := plain_text_problem(config):
+            raise BadSecurity(f"the replica has not started: {problem}")
         self._make_gateway = make_gateway
         self._finalize_upgrades = finalize_upgrades
         self._peer_security = _load_tls("peer", config.security.peer)

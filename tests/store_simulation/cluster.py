@@ -157,6 +157,7 @@ class Node:
             "protocol.name": plan.protocol,
             "protocol.options": plan.options,
             "etcd.enabled": True,
+            "security.allow_plain_text": True,
             "compaction.initial_keep_s": 0,
             "storage.log_map_bytes": 1 << 30,
             "storage.state_map_bytes": 1 << 30,

@@ -16,6 +16,7 @@ from replica.gateways.authorizer import to_client_error
 from replica.gateways.errors import Interrupted
 from replica.gateways.store import Store
 from replica.node.clients.access import AccessDenied, Grant, TooManyAttempts
+from replica.node.clients.access_control import OWN_MACHINE_ONLY
 from replica.rpc import RpcError, Status
 from replica.transport.security import common_name
 
@@ -54,8 +55,14 @@ class AdmissionController:
         """Admit a call at once, and return its grant. After `AccessDenied` or `Interrupted`, the router runs it."""
         if self._store.forwarding:
             raise Interrupted("this replica forwards its calls")
+        if self.refuses_machine(caller):
+            raise AccessDenied(OWN_MACHINE_ONLY, known=False)
         self._store.check()
         return self._charge(method, caller, self._identify(caller))
+
+    def refuses_machine(self, caller: Caller) -> bool:
+        """Return True if, by the applied state, a client of this replica's own listener is on the wrong machine."""
+        return self._access.own_machine_only and self._access.is_remote(caller.peer, caller.local)
 
     async def run_unary(
         self, method: Method, request: Any, caller: Caller, state: CallState, *, hands_back: bool = False

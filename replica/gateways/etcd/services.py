@@ -349,7 +349,7 @@ class _StreamingAdapter:
         self.unary_stream = self.stream_stream = self._stream
 
     def _stream(self, request: Any, context: Any) -> AsyncIterator[Any]:
-        caller = CallerInfo(context.invocation_metadata(), context.auth_context(), context.peer())
+        caller = CallerInfo(context.invocation_metadata(), context.auth_context(), context.peer(), context.local())
         return self._admission.run_stream(self._method, request, caller)
 
 

@@ -81,7 +81,10 @@ class AdminGuard:
         if reason := self._access.undecidable:
             raise RpcError(Status.UNAVAILABLE, reason)
         access, grant = self._access, None
-        client = Credentials.of_call(context.invocation_metadata(), context.auth_context(), context.peer())
+        remote = access.is_remote(context.peer(), context.local())
+        client = Credentials.of_call(
+            context.invocation_metadata(), context.auth_context(), context.peer(), remote=remote
+        )
         role = Role.READ if name in READ_ONLY_METHODS else Role.ADMIN
         try:
             in_use = access.state is not None and access.state.changes > 0

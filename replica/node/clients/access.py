@@ -104,11 +104,13 @@ class Credentials(NamedTuple):
     principal: Principal | None = None
     forwarder_auth_enabled: bool | None = None
     """That member's `AccessControl.enabled`; None if it has not said."""
+    remote: bool = False
+    """See `AccessControl.is_remote`. For a forwarded stream, that is the other member's verdict."""
 
     @classmethod
-    def of_call(cls, metadata: Any, auth: CertificateFields, peer: str) -> Credentials:
+    def of_call(cls, metadata: Any, auth: CertificateFields, peer: str, *, remote: bool = False) -> Credentials:
         """Return the credentials of a gRPC call."""
-        return cls(_token_in(metadata), common_name(auth), peer)
+        return cls(_token_in(metadata), common_name(auth), peer, remote=remote)
 
     @property
     def host(self) -> str:

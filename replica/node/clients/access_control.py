@@ -1,7 +1,8 @@
 """Authenticates a replica's clients against its token file and the replicated auth state (`replica.kv.auth`).
 
 Authentication is required if the replica has a token file or the cluster has enabled it. Otherwise credentials are
-ignored, and a client's grant is None.
+ignored, and a client's grant is None. A replica with TLS then serves only its own machine, unless it is configured
+to be open (`replica.node.config.exposure`).
 
 A grant reflects the applied state, which may lag. That never lets a revoked client through, because writes are
 authorized when they are applied, and linearizable reads after their read barrier. Nor does it turn a valid client
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from replica.access.passwords import hash_token, new_token, parse_password_token, password_token
 from replica.client.errors import SynodError, Unauthenticated, Unavailable
+from replica.client.transport.tls import is_loopback
 from replica.kv import operations as kv
 from replica.kv.auth.records import FULL_RIGHTS, AuthRecords, Principal, Proof, User
 from replica.kv.auth.rights import denial, has_full_access
@@ -28,7 +30,10 @@ from replica.kv.history import History
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.availability import Availability, Condition
+from replica.node.config.exposure import ALLOW_ANONYMOUS
 from replica.node.peers.features import FeatureGate
+from replica.rpc.link import SocketAddress
+from replica.text.addresses import host_of
 
 from .access import SYSTEM_GRANT, AccessDenied, Credentials, Grant, Tokens, token_names
 from .audit import AuditLog
@@ -44,6 +49,16 @@ CUT_OFF: Final = "this replica is out of contact with its cluster, so it cannot 
 CHANGE_PENDING: Final = "authentication was enabled or disabled, and not all replicas have applied that yet"
 
 WRONG_LOGIN: Final = "the user name or the password is wrong"
+
+OWN_MACHINE_ONLY: Final = (
+    "authentication is not enabled, so this replica serves only its own machine: run `synod auth enable` on any "
+    f"replica's machine, or start the replicas with {ALLOW_ANONYMOUS} = true"
+)
+
+WOULD_LOCK_OUT: Final = (
+    "authentication stays enabled, because without it the replicas would refuse your machine: disable it on the "
+    f"leader's machine, or first restart the replicas with {ALLOW_ANONYMOUS} = true"
+)
 
 
 class Cluster(Protocol):
@@ -64,7 +79,10 @@ class AccessControl:
         availability: Availability,
         audit_log: AuditLog,
         wall: Callable[[], float] = time.time,
+        *,
+        awaits_authentication: bool = False,
     ) -> None:
+        self._awaits_authentication = awaits_authentication
         self.tokens = tokens
         self.audit_log = audit_log
         self.passwords = PasswordChecker()
@@ -90,6 +108,21 @@ class AccessControl:
     def required(self) -> bool:
         """Whether clients must authenticate."""
         return self._auth.enabled or self.tokens is not None
+
+    @property
+    def own_machine_only(self) -> bool:
+        """Whether the clients of other machines are refused, as of the applied state."""
+        return self._awaits_authentication and not self._auth.enabled
+
+    def is_remote(self, peer: str, local: SocketAddress | None) -> bool:
+        """Return True if a connection is from another machine, and so is served only while authentication is enabled.
+
+        A connection to one of the machine's own addresses comes from that same address, or from loopback.
+        """
+        if not self._awaits_authentication:
+            return False
+        address = peer.partition(":")[2]  # after gRPC's "ipv4:" or "ipv6:"
+        return not (is_loopback(address) or (local is not None and host_of(address) == local[0]))
 
     @property
     def undecidable(self) -> str:
@@ -136,6 +169,8 @@ class AccessControl:
 
     def identify_client(self, client: Credentials) -> Grant | None:
         """Like `identify`, and also for a client whose stream a member forwards."""
+        if client.remote and not self.required:
+            raise AccessDenied(OWN_MACHINE_ONLY, known=False)
         if not client.forwarded:
             return self.identify(client.token, client.certificate)
         if (client.principal is not None) != self.required:
@@ -158,6 +193,8 @@ class AccessControl:
             return await self._verify(client)
         except AccessDenied as denied:
             self.audit_log.record_denial(client.describe(), "Authenticate", str(denied))
+            if client.remote and self.undecidable:
+                raise Unavailable(self.undecidable) from None
             if not current and self._auth.changes:
                 raise Unavailable(f"{denied}, as far as this replica knows: it cannot reach a quorum") from None
             if client.forwarder_auth_enabled not in {None, self.enabled}:
@@ -174,8 +211,8 @@ class AccessControl:
         user = self._auth.users.get(name) or User(name)
         if not await self.passwords.verify(name, password, user.password_hash, client.host):
             raise AccessDenied(WRONG_LOGIN, known=False)
-        # Authentication may have been disabled while the password was hashed.
-        return self.refresh(self.grant_of(Principal(Proof.PASSWORD, name, user.password_revision)))
+        grant = self.refresh(self.grant_of(Principal(Proof.PASSWORD, name, user.password_revision)))
+        return grant or self.identify_client(client)  # authentication was disabled while the password was hashed
 
     async def login(self, name: str, password: str, peer: str = "", ttl_s: float = LOGIN_TTL_S) -> str:
         """Verify a password, and return a token that is valid on every replica. Raises `AccessDenied`, `SynodError`."""

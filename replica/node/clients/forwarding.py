@@ -5,6 +5,8 @@ are those of a direct stream, and losing either hop is an ordinary loss of the s
 
 The follower authenticates the client, and passes on the digest of its token or its user, never a secret. The leader
 enforces their rights. This needs its own method, because a peer's ``Attach`` is trusted.
+
+While replicas serve only their own machines, a follower forwards unasked, so that `synod auth enable` works at any.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from replica.client.transport.tls import is_loopback
 from replica.consensus.interface import ReplicaId
 from replica.kv.auth.records import Principal, Proof
 from replica.kv.auth.state import decode_principal
@@ -32,6 +35,9 @@ USER_FIELD: Final = "synod-user-principal"
 
 AUTH_ENABLED_FIELD: Final = "synod-auth-enabled"
 """Metadata of a forwarded stream: 1 or 0, the follower's `AccessControl.enabled`."""
+
+REMOTE_FIELD: Final = "synod-remote"
+"""Metadata of a forwarded stream: 1 or 0, the follower's `AccessControl.is_remote` for the client."""
 
 RESPONSE_BYTES_MAX: Final = 16 << 20
 """The largest frame that clients accept."""
@@ -56,7 +62,10 @@ def forwarded_credentials(call: Call) -> Credentials:
     digest, user = str(metadata.get(DIGEST_FIELD, "")), str(metadata.get(USER_FIELD, ""))
     principal = Principal(Proof.TOKEN, digest) if digest else decode_principal(bytes.fromhex(user))
     enabled = {"1": True, "0": False}.get(str(metadata.get(AUTH_ENABLED_FIELD)))
-    return Credentials("", "", call.peer, forwarded=True, principal=principal, forwarder_auth_enabled=enabled)
+    remote = metadata.get(REMOTE_FIELD) == "1"
+    return Credentials(
+        "", "", call.peer, forwarded=True, principal=principal, forwarder_auth_enabled=enabled, remote=remote
+    )
 
 
 def _name_client(grant: Grant | None) -> tuple[str, str]:
@@ -73,6 +82,10 @@ class Forwarder:
         self._backend = backend
         self._peers = peers
 
+    def may_forward(self, hello: wire.Hello) -> bool:
+        """Return False if this client is certainly not forwarded."""
+        return bool(hello.unreachable) or self._backend.access.own_machine_only
+
     def open(
         self,
         call: Call,
@@ -81,14 +94,21 @@ class Forwarder:
         on_end: Callable[[], None],
         addresses: ListenerAddresses | None = None,
     ) -> ForwardedStream | None:
-        """Start forwarding ``call`` if another replica leads at the address that the client cannot reach."""
+        """Start forwarding ``call`` if another replica leads at an address that the client cannot use."""
         if self._awaits_failover():
             return None  # the handshake is held, and then names the new leader
         leader, address = self._backend.leader()
         advertised = address if addresses is None else addresses.of(leader, address)
-        if hello.unreachable not in {address, advertised} or not self._peers.reaches(leader):
+        access = self._backend.access
+        is_unreachable = bool(hello.unreachable) and hello.unreachable in {address, advertised}
+        would_be_refused = access.own_machine_only and not is_loopback(advertised)
+        if not (is_unreachable or would_be_refused) or not self._peers.reaches(leader):
             return None
-        identity = (_name_client(grant), (AUTH_ENABLED_FIELD, "1" if self._backend.access.enabled else "0"))
+        identity = (
+            _name_client(grant),
+            (AUTH_ENABLED_FIELD, "1" if access.enabled else "0"),
+            (REMOTE_FIELD, "1" if access.is_remote(call.peer, call.local) else "0"),
+        )
         stream = ForwardedStream(call, self._peers, leader, identity, on_end)
         stream.addresses = addresses
         self._backend.spawn(stream.close_channel_at_end())

@@ -17,7 +17,6 @@ from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.rpc.arrival import ArrivalReporter
 from replica.wire import typed as wire
 
-from .access import Credentials
 from .forwarding import ATTACH_FORWARDED, ForwardedStream, Forwarder, forwarded_credentials
 from .sessions import Sessions
 
@@ -103,7 +102,7 @@ class _StreamHandler:
         self._forwarder = forwarder
         self._upstream: ForwardedStream | None = None
         """If set, it gets all frames. The local stream then only counts towards limits, and ends with the replica."""
-        client = forwarded_credentials(call) if forwarded else Credentials.of_call(call.metadata, call.auth, call.peer)
+        client = forwarded_credentials(call) if forwarded else sessions.credentials_of(call)
         self._stream = sessions.attach(None if full_access else client, on_wake=self._send, gateway=full_access)
         self._stream.addresses = addresses
         call.on_partial = ArrivalReporter(self._report_arrival)
@@ -174,8 +173,13 @@ class _StreamHandler:
 
     def _start_forwarding(self, frame: wire.ClientFrame) -> bool:
         stream, hello = self._stream, frame.hello
-        if self._forwarder and hello.unreachable and not (stream.ended or self._sessions.check_hello(stream, frame)):
-            self._upstream = self._forwarder.open(self.call, hello, stream.grant, self._detach, stream.addresses)
+        forwarder = self._forwarder
+        if (
+            forwarder
+            and forwarder.may_forward(hello)
+            and not (stream.ended or self._sessions.check_hello(stream, frame))
+        ):
+            self._upstream = forwarder.open(self.call, hello, stream.grant, self._detach, stream.addresses)
         stream.forwarded = self._upstream is not None
         return stream.forwarded
 

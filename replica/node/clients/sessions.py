@@ -119,6 +119,11 @@ class Sessions:
         """The number of streams."""
         return len(self._streams)
 
+    def credentials_of(self, call: Call) -> Credentials:
+        """Return what the client of a call to the client listener has presented."""
+        remote = self._backend.access.is_remote(call.peer, call.local)
+        return Credentials.of_call(call.metadata, call.auth, call.peer, remote=remote)
+
     def attach(
         self, client: Credentials | None = None, *, on_wake: Callable[[], None] | None = None, gateway: bool = False
     ) -> ClientStream:

@@ -15,6 +15,7 @@ from replica.kv.auth.rights import interval_denial, with_protected_keys
 from replica.wire import typed as wire
 
 from .access import AccessDenied, Grant
+from .access_control import OWN_MACHINE_ONLY
 from .backend import Backend
 from .stream import ClientStream
 from .watches import Watches
@@ -52,6 +53,8 @@ class StreamAccess:
     def refresh(self, stream: ClientStream) -> tuple[wire.Code, str] | None:
         """Update a stream's grant, and end the watches that it no longer covers. Return why the stream must end."""
         previous = stream.grant
+        if stream.credentials is not None and stream.credentials.remote and not self._access.required:
+            return wire.Code.UNAUTHENTICATED, OWN_MACHINE_ONLY
         if previous is None:
             if not self.identify(stream):
                 # Only a handshake can verify a password, so a client that has sent one must try again, not give up.

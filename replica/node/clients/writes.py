@@ -19,6 +19,7 @@ from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
+from .access_control import WOULD_LOCK_OUT
 from .backend import Backend
 from .callers import Callers
 from .load_shedding import WINDOW_MIN, LoadShedder, WaitingBatch
@@ -114,6 +115,10 @@ class Writes:
         gated = (operation for operation in received if type(operation) is not kv.OnBehalf)
         if (refusal := self._backend.features.check(gated)) is not None:
             self.refuse(stream, batch, *refusal)
+            return True
+        is_remote = stream.credentials is not None and stream.credentials.remote
+        if is_remote and any(type(operation) is kv.DisableAuth for operation in operations):
+            self.refuse(stream, batch, wire.Code.PERMISSION_DENIED, WOULD_LOCK_OUT)
             return True
         grant, access = stream.grant, self._backend.access
         # The state machine has the last word. Tokens without a user are checked here too, so that what they may not

@@ -93,6 +93,14 @@ class SecurityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     """Path of the TOML token file that `synod token` maintains. With one, clients must authenticate."""
     oidc: OidcConfig = OidcConfig()
     """Single sign-on."""
+    allow_plain_text: bool = False
+    """Allow peer and client listeners without TLS on other addresses than loopback. Every machine that reaches such a
+    peer listener can read and change everything, even if clients must authenticate.
+    """
+    allow_anonymous: bool = False
+    """Serve other machines over TLS although nothing authenticates clients: no ``client.authority``, no ``tokens``,
+    and no `synod auth enable`.
+    """
 
 
 class MemberConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

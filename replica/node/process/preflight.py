@@ -1,4 +1,4 @@
-"""Checks the files that a configuration names, for `synod serve --check-config`."""
+"""Checks the listeners and files that a configuration names, for `synod serve --check-config`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 
 from replica.node.clients.access import TokenFileError, Tokens
 from replica.node.config import Listen, NodeConfig, split_address
+from replica.node.config.exposure import plain_text_problem
 from replica.node.maintenance.certificates import CertificateCheck
 from replica.node.telemetry.health_state import Check
 from replica.node.telemetry.logs import Logger
@@ -50,6 +51,8 @@ def warn_of_default_listeners(config: NodeConfig, log: Logger) -> None:
 
 def file_problems(config: NodeConfig) -> Iterator[str]:
     """Yield what would keep the replica from starting, or others from connecting to it. Changes nothing."""
+    if exposure := plain_text_problem(config):
+        yield exposure
     security = config.security
     for listener, tls, name in (("peer", security.peer, replica_name(config.replica)), ("client", security.client, "")):
         if not tls.certificate:

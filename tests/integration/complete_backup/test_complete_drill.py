@@ -78,7 +78,7 @@ class Site:
         for member in members:
             config = tomllib.loads((PROJECT / "deploy/systemd/1.toml").read_text())
             config |= {"replica": member["replica"], "members": members, "log": {"level": "warning"}}
-            config |= {"data": str(directory / "data" / str(member["replica"]))}
+            config |= {"security": {}, "data": str(directory / "data" / str(member["replica"]))}
             config["listen"] = {"peer": member["peer"], "client": member["client"]}
             config["protocol"] = {"name": "multipaxos", "options": BUSY_MACHINE_TIMEOUTS}
             (directory / f"{member['replica']}.toml").write_text(tomli_w.dumps(config))

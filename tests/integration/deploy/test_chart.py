@@ -159,6 +159,19 @@ def test_a_replica_starts_with_tls_and_a_token_file_or_not_at_all(tmp_path):
     assert (start("synod-0").returncode, start("synod-0").stdout) == (2, "")
 
 
+@pytest.mark.parametrize(
+    ("values", "allowed"),
+    [
+        ("auth.enabled=true", set()),
+        ("auth.enabled=false", {"ANONYMOUS"}),
+        ("auth.enabled=false,tls.enabled=false", {"ANONYMOUS", "PLAIN_TEXT"}),
+    ],
+)
+def test_the_replicas_are_open_only_as_far_as_the_values_say(values, allowed):
+    variables, prefix = variables_of(render(values)["StatefulSet/synod"]), "SYNOD_SECURITY_ALLOW_"
+    assert {name.removeprefix(prefix) for name in variables if name.startswith(prefix)} == allowed
+
+
 def test_given_secrets_and_s3_leave_nothing_to_generate_and_no_shared_volume():
     rendered = render(GIVEN, "artifacts.url=s3://a/files,backup.url=s3://a/backups,s3.existingSecret=keys")
     assert not [name for name in rendered if name.startswith(("Secret/", "PersistentVolumeClaim/"))]

@@ -16,6 +16,7 @@ import yaml
 
 import synod
 from deploy import Cluster
+from deploy.security.certificates import CertificateAuthority
 from replica.client import connect_async
 from tests.support.compose_processes import ComposeProcesses
 from tests.support.containers import PROJECT
@@ -68,6 +69,7 @@ def write_systemd_config(reader):
     for name, own in names.items():
         text = text.replace(name, own)
     Path("1.toml").write_text(text)
+    CertificateAuthority(Path("certs")).replica(1, ["127.0.0.1"])
     reader.names |= names
 
 

@@ -181,7 +181,7 @@ async def test_a_made_up_position_gains_an_uncertified_newcomer_nothing(tmp_path
 
 
 @pytest.mark.heavy
-async def test_no_password_is_forwarded_from_tls_to_plain_text(tmp_path):
+async def test_no_password_or_token_is_forwarded_from_tls_to_plain_text(tmp_path):
     ca = CertificateAuthority(tmp_path / "certs")
     settings = [tls_settings(ca, number, "client") | {"security__client__authority": ""} for number in (1, 2)]
     files = TlsFiles(authority=str(ca.client("ann").authority))
@@ -193,12 +193,13 @@ async def test_no_password_is_forwarded_from_tls_to_plain_text(tmp_path):
         member = UsersClient(direct)
         await member.enable()
         newcomer = UsersClient(channel, member.tokens | {"basic": password_token("root", "secret")})
-        await newcomer("root", "Put", key=b"k")
-        await newcomer("root", "UserAdd", name="ann", options={"no_password": True})
+        with pytest.raises(RpcError, match="user name is empty"):  # the upstream's answer
+            await newcomer("", "Put", key=b"k")
         for user, method, fields in (
+            ("root", "Put", {"key": b"k"}),
             ("", "Authenticate", {"name": "root", "password": "secret"}),
-            ("root", "UserAdd", {"name": "bob", "password": "p"}),
-            ("root", "UserChangePassword", {"name": "ann", "password": "p"}),
+            ("", "UserAdd", {"name": "bob", "password": "p"}),
+            ("", "UserChangePassword", {"name": "ann", "password": "p"}),
             ("basic", "Range", {"key": b"k"}),
         ):
             with pytest.raises(RpcError, match=r"unavailable: .* forwards no password"):

@@ -164,7 +164,7 @@ async def test_listeners_take_the_ip_versions_that_are_named_and_the_health_chec
     ports = dict(zip(("client", "peer", "metrics"), (split_address(at)[1] for at in free_addresses(3)), strict=True))
     settings = {f"listen.{name}": ",".join(f"{host}:{port}" for host in hosts) for name, port in ports.items()}
     async with nodes(tmp_path, 1) as cluster:
-        await cluster.start(**settings)
+        await cluster.start(**settings, security__allow_plain_text=True)
         await eventually(lambda: cluster.running[1].housekeeper.ready, "ready")
         assert all(accepts("::1", port) for port in ports.values())
         assert accepts("127.0.0.1", ports["client"]) == accepts("127.0.0.1", ports["peer"]) == (len(hosts) == 2)

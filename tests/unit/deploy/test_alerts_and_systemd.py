@@ -17,6 +17,7 @@ import yaml
 
 from replica.node import errors
 from replica.node.config import load_config
+from replica.node.config.exposure import awaits_authentication, plain_text_problem
 from replica.node.telemetry.health_state import Check
 from tests.integration.node.telemetry.metrics_support import documented
 from tests.support.commands import parse_command
@@ -133,3 +134,6 @@ def test_the_reload_test_passes_under_nohup() -> None:
 def test_the_configuration_beside_the_unit_is_valid() -> None:
     config = load_config(DEPLOY / "systemd" / "1.toml")
     assert (config.replica, config.data, len(config.members)) == (1, "/var/lib/synod/1", 3)
+    assert not plain_text_problem(config)
+    assert not config.security.allow_plain_text
+    assert awaits_authentication(config.security)

@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from replica.node.config import load_config
+from replica.node.config.exposure import plain_text_problem
 
 DIRECTORY = Path(__file__).parents[3] / "deploy" / "kubernetes"
 SCHEMAS = ("1.27", "1.31")
@@ -80,6 +81,7 @@ def test_each_pod_is_a_member_under_the_name_that_the_headless_service_gives_it(
         host = f"synod-{pod}.{found['serviceName']}.somewhere.svc"
         assert (member.peer, member.client) == (f"{host}:7101", f"{host}:7001")
     assert config.bootstrap
+    assert not plain_text_problem(config)
 
 
 def test_the_ports_are_those_where_a_replica_listens() -> None:

@@ -114,9 +114,13 @@ spec:
           {{- $_ := set $settings (printf "security.%s.authority" .) "/etc/synod/tls/ca.crt" }}
           {{- end }}
           {{- end }}
+          {{- else }}
+          {{- $_ := set $settings "security.allow_plain_text" "true" }}
           {{- end }}
           {{- if .Values.auth.enabled }}
           {{- $_ := set $settings "security.tokens" "/tmp/tokens.toml" }}
+          {{- else }}
+          {{- $_ := set $settings "security.allow_anonymous" "true" }}
           {{- end }}
           {{- if (.Values.oidc).issuer }}
           {{- range $key, $field := dict "issuer" "issuer" "clientId" "client_id" "groups" "groups" "caFile" "authority"

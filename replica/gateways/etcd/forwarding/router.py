@@ -14,7 +14,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
-from replica.access.passwords import parse_password_token
 from replica.client.errors import Importing, SynodError, Unavailable
 from replica.consensus.interface import ReplicaId
 from replica.gateways.errors import Interrupted
@@ -24,6 +23,8 @@ from replica.gateways.etcd.positions import Committed, InterruptedAt, Queued
 from replica.gateways.etcd.services import Caller, CallState, Method
 from replica.gateways.store import REQUEST_TIMEOUT_S, Store
 from replica.node.availability import Condition
+from replica.node.clients.access import Credentials
+from replica.node.clients.access_control import OWN_MACHINE_ONLY, WOULD_LOCK_OUT
 from replica.rpc import RpcError, Status
 from replica.transport import Transport
 
@@ -109,29 +110,53 @@ class Router:
             raise errors.NO_LEADER.error()
         return HERE
 
-    def _exposes_password(self, request: Any, caller: Caller) -> bool:
-        """Return True if forwarding would send a password in plain text that its client has sent over TLS."""
+    def _exposes_secret(self, request: Any, caller: Caller) -> bool:
+        """Return True if forwarding would send a password or token in plain text that its client has sent over TLS."""
         security = self._store.engine.config.security
         if security.peer.certificate or not security.client.certificate:
             return False
-        return bool(getattr(request, "password", "")) or parse_password_token(token_of(caller)) is not None
+        return bool(getattr(request, "password", "") or token_of(caller))
 
-    async def _keep_password(self, method: Method, caller: Caller) -> ReplicaId:
+    async def _keep_secret(self, method: Method, caller: Caller) -> ReplicaId:
         """Return `HERE` for a call that must not be forwarded. If it cannot run here, send its client elsewhere."""
         if not (problem := self._availability.watch_problem):
             return HERE
-        reason = f"{problem}; without peer TLS it forwards no password, so call another member"
+        reason = f"{problem}; without peer TLS it forwards no password or token, so call another member"
+        raise await self._send_elsewhere(method, caller, reason)
+
+    async def _send_elsewhere(self, method: Method, caller: Caller, reason: str) -> RpcError | Unavailable:
+        """Return the error that makes a client try its next endpoint."""
         self._admission.log.record_refusal(method, caller, None, reason)
         if errors.is_go_client(caller.metadata) and not method.streams:
             await asyncio.sleep(RETRY_PAUSE_S)
-            raise errors.RETRY_ELSEWHERE.error()  # after any other error, its login fails for good
-        raise Unavailable(reason)
+            return errors.RETRY_ELSEWHERE.error()  # after any other error, its login fails for good
+        return Unavailable(reason)
+
+    async def _check_machine(self, method: Method, caller: Caller) -> None:
+        """Refuse a client of another machine while authentication is off. An upstream cannot tell where it is."""
+        if not self._admission.refuses_machine(caller):
+            return
+        access = self._store.engine.access
+        # Authentication may be enabled already, unknown to this replica.
+        if problem := access.undecidable or self._availability.watch_problem:
+            raise await self._send_elsewhere(method, caller, f"{problem}; as far as it knows, {OWN_MACHINE_ONLY}")
+        await access.catch_up()
+        if access.own_machine_only:
+            raise self._deny(method, caller, OWN_MACHINE_ONLY)
+
+    def _deny(self, method: Method, caller: Caller, reason: str) -> RpcError:
+        client = Credentials("", "", caller.peer).describe()
+        self._store.engine.access.audit_log.record_denial(client, method.name, reason)
+        return RpcError(Status.PERMISSION_DENIED, f"synod: {reason}")
 
     async def _choose(self, method: Method, request: Any, caller: Caller, *, resumes: bool) -> ReplicaId:
         """Return the member for a call's next attempt, or `HERE`."""
+        await self._check_machine(method, caller)
+        if method.name == "AuthDisable" and self._store.engine.access.is_remote(caller.peer, caller.local):
+            raise self._deny(method, caller, WOULD_LOCK_OUT)
         peer = await (self._place_resumed(caller) if resumes else self._place(method, caller))
-        if peer != HERE and self._exposes_password(request, caller):
-            return await self._keep_password(method, caller)
+        if peer != HERE and self._exposes_secret(request, caller):
+            return await self._keep_secret(method, caller)
         return peer
 
     async def _place_resumed(self, caller: Caller) -> ReplicaId:
@@ -239,6 +264,8 @@ class Router:
                 try:
                     async with aclosing(self._open(peer, method, attempt, caller, state)) as responses:
                         async for response in responses:
+                            if self._admission.refuses_machine(caller):  # authentication was disabled meanwhile
+                                raise self._deny(method, caller, OWN_MACHINE_ONLY)
                             responded = True
                             for message in (response,) if relay is None else relay.translate(response):
                                 yield message

@@ -31,6 +31,7 @@ from deploy.emulation import netem
 from deploy.emulation.topology import load_topology
 from deploy.local_cluster.shaping import ShapingError, choose, shape, shape_places
 from replica.node.config import load_config
+from replica.node.config.exposure import plain_text_problem
 
 PROJECT = Path(__file__).parents[4]
 
@@ -89,7 +90,9 @@ def test_container_configurations_load_correctly(tmp_path: Path) -> None:
     layout = in_containers()
     DockerDriver().write(tmp_path, layout)
     assert compose_file(tmp_path).exists()
-    config = load_config(tmp_path / "replica-2" / "config.toml")
+    variables = yaml.safe_load(compose(layout))["services"]["replica-2"]["environment"]
+    config = load_config(tmp_path / "replica-2" / "config.toml", environment=variables)
+    assert not plain_text_problem(config)
     assert config.listen.peer == "0.0.0.0:7101"
     assert config.listen.client == "0.0.0.0:7001"
     assert config.advertise.client == "127.0.0.1:7002"
@@ -120,6 +123,7 @@ def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> No
     assert [config.replica for config in configs] == [1, 2, 3]
     assert len({config.members for config in configs}) == 1
     assert all(config.bootstrap and config.etcd.enabled for config in configs)
+    assert not any(map(plain_text_problem, configs))
     published = [each["ports"][0].rpartition(":")[0] for each in replicas]
     for config, service in zip(configs, replicas, strict=True):
         (for_host,) = config.listeners
