@@ -227,7 +227,7 @@ def test_a_diverged_replica_is_identified_and_stops_serving(cluster: Cluster) ->
     cluster.wait_ready()
     status, output = verify(cluster)
     assert status == 4, output
-    assert output.splitlines()[-1] == "the replicas differ from revision 118 on"
+    assert output.splitlines()[-1] == "the replicas differ from revision 119 on"
     eventually(lambda: not is_serving(cluster, victim), "the replica still reports healthy")
     assert f"synod member replace {victim}" in problem_of(cluster, victim)
     cluster.kill(victim)

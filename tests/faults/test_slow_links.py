@@ -67,9 +67,9 @@ async def test_every_key_arrives_exactly_once_although_the_leader_is_killed(clus
         assert not call.done()
         results = await call
         assert count_failovers(store)[0]
-        assert sorted(each.revision for each in results) == list(range(1, count + 1))
+        assert sorted(each.revision for each in results) == list(range(2, count + 2))  # 1: the retention policy
         assert await store.count("") == count
-        assert (await store.put("last", "v")).revision == count + 1  # a second execution would have taken a revision
+        assert (await store.put("last", "v")).revision == count + 2  # a second execution would have taken a revision
 
 
 @pytest.mark.slow
@@ -83,7 +83,7 @@ async def test_an_upload_leaves_a_paused_leader_without_waiting_for_the_stall(cl
             results = await store.put_many(items)
         finally:
             cluster.resume(leader)
-        assert sorted(each.revision for each in results) == list(range(2, len(items) + 2))
+        assert sorted(each.revision for each in results) == list(range(3, len(items) + 3))
 
 
 # ------------------------------------------------------------------------------------------ slow links between replicas

@@ -4,12 +4,12 @@ import os
 import shutil
 import subprocess
 import tomllib
-from contextlib import suppress
 
+import pytest
 import tomli_w
 
 from deploy.security.certificates import CertificateAuthority
-from replica.client import MaybeCommitted, connect_async
+from replica.client import Unauthenticated, connect_async
 from tests.support.containers import PROJECT
 
 PAGE = "how-to/backup.md"
@@ -73,21 +73,31 @@ class Site:
         for host in self.hosts:
             assert any(line.startswith("ready") for line in host.process.stdout)
 
+    def enable_authentication(self):
+        """Run each step on another host, of which two are followers. Return an administrator's token."""
+        first, second, third = self.hosts
+        client = f"export SYNOD_ENDPOINTS={self.endpoints} SYNOD_TLS_AUTHORITY={self.authority}; synod"
+        first.run(f"{client} user add root --no-password --timeout 120")
+        second.run(f"{client} user grant-role root root --timeout 120")
+        token = third.run(f"{client} token --name operator --role admin --timeout 120").split()[0]
+        first.run(f"export SYNOD_TOKEN={token}; {client} auth enable --timeout 120")
+        return token
+
     def connect(self, **credentials):
         return connect_async(self.endpoints, tls_authority=self.authority, timeout_s=120, **credentials)
 
 
 async def fill(site):
     """Write keys, users and roles, and return an administrator's token."""
-    async with site.connect() as store:
+    with pytest.raises(Unauthenticated, match="only its own machine"):
+        async with site.connect() as store:
+            await store.get("key")
+    token = site.enable_authentication()
+    async with site.connect(token=token) as store:
         for number in range(30):
             await store.put(f"{'runs' if number % 2 else 'secrets'}/{number % 20}", str(number))
-        for user in ("root", "ann"):
-            await store.auth.add_user(user, "her password" if user == "ann" else None)
-            await store.auth.add_role(user)
-            await store.auth.grant_role(user, user)
+        await store.auth.add_user("ann", "her password")
+        await store.auth.add_role("ann")
+        await store.auth.grant_role("ann", "ann")
         await store.auth.grant_permission("ann", "read", prefix="runs/")
-        token = await store.auth.create_token("operator", "admin")
-        with suppress(MaybeCommitted):  # an anonymous retry, after a stall, is denied
-            await store.auth.enable()
     return token

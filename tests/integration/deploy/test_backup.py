@@ -114,7 +114,7 @@ def test_inspect_reports_damage_per_component_and_changes_nothing(tmp_path: Path
     data = found.folder / "replica-1" / "data"
     files = sorted(path for path in data.rglob("*") if path.is_file())
     before = {path: (path.stat().st_mtime_ns, path.read_bytes()) for path in files}
-    assert synod("inspect", str(data), "--json")["state"]["revision"] == 200
+    assert synod("inspect", str(data), "--json")["state"]["revision"] == 201
     assert sorted(path for path in data.rglob("*") if path.is_file()) == files
     assert {path: (path.stat().st_mtime_ns, path.read_bytes()) for path in files} == before
     log = data / "log" / "data.mdb"
@@ -122,7 +122,7 @@ def test_inspect_reports_damage_per_component_and_changes_nothing(tmp_path: Path
     told = synod("inspect", str(data), "--json", status=1)
     assert len(told["problems"]) == 1
     assert told["problems"][0].startswith("log: ")
-    assert told["state"]["revision"] == 200
+    assert told["state"]["revision"] == 201
 
 
 def test_inspect_reports_the_revision_of_a_restored_store_before_its_first_write(tmp_path: Path) -> None:

@@ -44,9 +44,9 @@ def idle_program(endpoints: str, key: str, sources: Path | None) -> Iterator[sub
 def idle_programs(endpoints: str, sources: Path) -> Iterator[tuple[subprocess.Popen[str], subprocess.Popen[str]]]:
     """Yield a client of this version and one of the release in ``sources``, once each has written its key."""
     with idle_program(endpoints, "probe", None) as present:
-        assert read_output(present) == [2, 3]
+        assert read_output(present) == [3, 4]
         with idle_program(endpoints, "old probe", sources) as released:
-            assert read_output(released) == [4, 5]
+            assert read_output(released) == [5, 6]
             yield present, released
 
 

@@ -2,6 +2,7 @@
 
 import doctest
 
+from replica.client import connect
 from tests.support.docs import DOCS
 
 GUIDE = DOCS / "how-to/client.md"
@@ -9,6 +10,8 @@ ENDPOINTS = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 
 def test_the_examples_of_the_guide_run(served):
+    with connect(served.endpoints[0]) as store:
+        store.put("message", "")  # as in a real cluster, whose retention policy takes the first revision
     text = GUIDE.read_text(encoding="utf-8")
     assert text.count(ENDPOINTS) == 2
     # Markdown's fences would be taken for output.
