@@ -128,9 +128,13 @@ class LeaderDuties:
         self._configured = policy
 
     def compaction_policy(self) -> CompactionPolicy:
-        """Return the policy in force: the replicated one, or the configured one if none is recorded."""
+        """Return the policy in force: the replicated one, or the configured one if none is recorded.
+
+        A new store's initial policy is only a default, so a configured bound wins over it.
+        """
         machine = self._engine.state.ordered
-        if machine is None or (retention := read_retention(machine)) is None:
+        retention = None if machine is None else read_retention(machine)
+        if retention is None or (retention.initial and self._configured.enabled):
             return self._configured
         return replace(self._configured, keep_s=retention.keep_s, keep_revisions=retention.keep_revisions)
 

@@ -39,14 +39,15 @@ async def put(cluster, key="k", value="v", times=1):
         return [(await store.put(key, value)).revision for _ in range(times)][-1]
 
 
-async def test_a_new_store_records_its_policy_and_no_configuration_changes_it(tmp_path):
+async def test_a_new_store_records_its_policy_and_a_configured_bound_or_a_command_overrides_it(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start(compaction__initial_keep_s=3600, etcd__enabled=True)
         await put(cluster)
-        await cluster.stop(3)
-        await cluster.start(3, compaction__keep_s=60)
         assert await kept_s(cluster) == {3600}
         assert "automatic compaction keeps the last 3,600 s" in (await synod(cluster, "status"))[1]
+        await cluster.stop(3)
+        await cluster.start(3, compaction__keep_s=60)
+        assert await kept_s(cluster) == {3600, 60}
         assert (await synod(cluster, "retention", "off"))[0] == 0
         await cluster.stop(1, 2, 3)
         await cluster.start(compaction__initial_keep_s=3600)

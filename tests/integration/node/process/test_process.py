@@ -135,7 +135,7 @@ def test_health_reflection_and_metrics_are_served(configuration):
             assert answer.status == health_pb2.HealthCheckResponse.SERVING
             operator: Any = AdminStub(channel)
             status = operator.Status(wire.StatusRequest())
-            assert (status.ready, status.accepting, status.problem, status.revision) == (True, True, "", 1)
+            assert (status.ready, status.accepting, status.problem, status.revision) == (True, True, "", 2)
             assert status.members[0].connected
             request = reflection_pb2.ServerReflectionRequest(list_services="")
             reflection: Any = reflection_pb2_grpc.ServerReflectionStub(channel)
@@ -146,7 +146,7 @@ def test_health_reflection_and_metrics_are_served(configuration):
         while True:
             with urllib.request.urlopen(f"http://{fields['metrics']}/metrics") as response:
                 text = response.read().decode()
-            if "synod_ready 1.0" in text and "synod_revision 1.0" in text:
+            if "synod_ready 1.0" in text and "synod_revision 2.0" in text:
                 break
             assert time.monotonic() < deadline, text
             time.sleep(0.05)
@@ -275,7 +275,7 @@ def test_sighup_reloads_the_configuration_and_logs_what_changed(configuration, t
         assert read["changed"] == ["compaction", "log"]
         assert read["at_the_next_start"] == ["security", "limits"]
         asyncio.run(put_and_get(fields["client"], b"key", b"again"))
-        assert next(line for line in lines if line["event"] == "compaction")["revision"] == 1
+        assert next(line for line in lines if line["event"] == "compaction")["revision"] == 2
     with serving("--config", configuration) as (process, fields):
         assert process.stderr is not None
         warning = next(line for line in map(json.loads, process.stderr) if "a secret file is readable" in line["event"])
