@@ -76,7 +76,7 @@ def test_an_open_cluster_serves_throughout_its_upgrade_and_its_way_back(tmp_path
         refused = cluster.check(1, {})
         assert (refused.returncode, "security.allow_plain_text" in refused.stderr) == (2, True)
         assert cluster.check(1, OPEN).returncode == 0
-        run_cli(old, "upgrade", "hold", "--endpoints", ",".join(cluster.endpoints), "--timeout", "60")
+        run_cli(old, "upgrade", "hold", "--endpoints", ",".join(cluster.endpoints))
         with IncrementClient(cluster, "old", in_flight=4, sources=old) as client:
             for sources, version in ((None, __version__), (old, LAST_RELEASE)):
                 for replica in REPLICAS:

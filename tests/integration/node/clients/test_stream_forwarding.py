@@ -293,6 +293,8 @@ async def test_a_watch_through_one_port_survives_a_change_of_its_token(tmp_path)
                 tokens = tmp_path / "tokens.toml"
                 tokens.write_text(tokens.read_text().replace('["app/"]', '["app/", "more/"]'))
                 await eventually(lambda: all(each.ended for each in streams), "the end of the streams")
+                with contextlib.suppress(Unauthenticated):  # the client may not have noticed that end yet
+                    await store.get("app/key")
                 await store.put("app/key", "after")
                 assert len((await watch.next()).events) == 1
 
