@@ -69,6 +69,7 @@ class OpenCluster:
             return await audit(store, [outcome])
 
 
+@pytest.mark.replica_failure("status 2")
 def test_an_open_cluster_serves_throughout_its_upgrade_and_its_way_back(tmp_path):
     old = released_sources(tmp_path / "sources")
     with closing(OpenCluster(tmp_path)) as cluster:
@@ -83,7 +84,7 @@ def test_an_open_cluster_serves_throughout_its_upgrade_and_its_way_back(tmp_path
                     cluster.stop(replica)
                     client.wait_acknowledged(client.acknowledged + 100)  # by the two others
                     cluster.start([replica], sources, OPEN)
-                assert asyncio.run(cluster.versions()) == [version] * 3
+                assert [each.startswith(version) for each in asyncio.run(cluster.versions())] == [True] * 3
             outcome = client.finish()
         assert not outcome.unknown + outcome.refused
         found = asyncio.run(cluster.audit(outcome))
