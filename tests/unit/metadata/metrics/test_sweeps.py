@@ -100,6 +100,7 @@ async def test_a_sweep_that_hangs_in_mid_merge_loses_its_lock_and_does_no_harm(m
     if meanwhile == "death":
         assert await new_sweeper(md).sweep() == 1
     elif meanwhile == "resume":
+        await md.revision()  # as a resume has, by its own write
         await md.backend.truncator.truncate(run, 1, 0)
         expected.pop()
     elif meanwhile == "deletion":

@@ -83,6 +83,7 @@ async def test_summaries_are_exact_with_several_writers_merges_and_resumes(md, s
         if turn == 20:
             await md.backend.merger.merge_all()
         elif turn == 35:
+            await md.revision()  # as a resume has, by its own write
             await md.backend.truncator.truncate(run, 15, 0)
             logged = [point for point in logged if point.step < 15]
         numbers = [point.value for point in logged if not math.isnan(point.value)]

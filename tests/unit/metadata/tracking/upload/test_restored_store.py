@@ -162,12 +162,12 @@ def test_resumes_that_the_backup_lacks_are_repeated_and_their_ranks_and_workers_
             store.restore(backup)
             rank.log(2, {"accuracy": 0.5})
             worker.record_points(2, {"accuracy": 0.6})
-            wait_until(lambda: worker.worker().flush() is None, "the worker's upload, before its owner's")
+            wait_until(lambda: worker._role.worker().flush() is None, "the worker's upload, before its owner's")
             for run in (keyed, late, resumed, before_backup):
                 run.log_metrics({"loss": 1.0})
                 run.flush()
             flush(rank)
-            worker.worker().release()
+            worker._role.worker().release()
     for run in (rank, keyed, late):
         run.finish()
 
