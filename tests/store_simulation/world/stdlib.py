@@ -16,7 +16,15 @@ from .scheduler import SCHEDULER
 
 WALL_CLOCK_START_S = 1_900_000_000
 
+WALL_CLOCK_ERROR_MAX_S = 1.0
+"""As under NTP. A login expires by the wall clock, so two clocks must differ by less than the shortest one lasts."""
+
 _ENTROPY = random.Random(0)
+
+
+def _read_wall_clock():
+    error_s = SCHEDULER.now * (SCHEDULER.process.machine.clock_rate - 1)
+    return WALL_CLOCK_START_S + SCHEDULER.now + max(-WALL_CLOCK_ERROR_MAX_S, min(error_s, WALL_CLOCK_ERROR_MAX_S))
 
 
 def install():
@@ -60,7 +68,7 @@ def _install_clocks():
     time.monotonic = time.perf_counter = threading._time = queue.time = monotonic
     time.monotonic_ns = time.perf_counter_ns = lambda: round(monotonic() * 1e9)
     time.clock_gettime = lambda _: monotonic()
-    time.time = lambda: WALL_CLOCK_START_S + SCHEDULER.now * SCHEDULER.process.machine.clock_rate
+    time.time = _read_wall_clock
     time.time_ns = lambda: round(time.time() * 1e9)
     time.process_time = time.thread_time = lambda: 0.0
     time.sleep = SCHEDULER.wait
