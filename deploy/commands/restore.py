@@ -135,6 +135,8 @@ def restore(
     _reject_options("needs --folder", *layout)
     try:
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
+            from replica.node.config.exposure import awaits_authentication
+
             node = read_config({"config_path": config, "settings": settings}, initial=True)
             with _open_keys(file, snapshot, _scratch_for(Path(node.data))) as source:
                 restored = restore_replica(
@@ -142,7 +144,8 @@ def restore(
                 )
             warn_of_weak_options(node)
             security = node.security
-            _report(restored, f"replica {node.replica}", protected=bool(security.tokens or security.client.authority))
+            protected = bool(security.tokens or security.client.authority) or awaits_authentication(security)
+            _report(restored, f"replica {node.replica}", protected=protected)
             if restored.config.cluster == node.cluster and restored.previous is not None:
                 click.echo(
                     "Warning: the previous data has the same identity, so its clients will not notice the restore: "
