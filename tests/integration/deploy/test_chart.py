@@ -308,9 +308,11 @@ def test_a_new_installation_allows_missing_external_files(settings, allowed):
 def test_the_values_of_the_last_release_render_the_same_resources(tmp_path, settings):
     before, after = (render(GIVEN, settings, chart=chart) for chart in (released_chart(tmp_path), CHART))
     before["ConfigMap/synod-members"]["data"].setdefault("allowMissingExternal", "false")
-    for rendered in (before, after):  # only the account page reads this variable
-        (console,) = pod_of(rendered["Deployment/synod-console"])["containers"]
-        console["env"] = [each for each in console["env"] if each["name"] != "SYNOD_PUBLIC_CA_FILE"]
+    (replica,) = pod_of(after["StatefulSet/synod"])["containers"]
+    replica["env"] = [each for each in replica["env"] if each["name"] != "SYNOD_SECURITY_ALLOW_ANONYMOUS"]
+    for name, resource in after.items():
+        if name.startswith("CronJob/"):
+            del resource["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"]
     assert after == before
 
 
@@ -456,6 +458,9 @@ async def test_an_upgraded_release_takes_the_new_values_and_its_ca_survives_the_
         before = state()
         upgrade = "helm upgrade synod deploy/helm/synod --reuse-values"
         shell(upgrade)
+        for name, spec in before.items():
+            if name.startswith("CronJob/"):
+                spec["jobTemplate"]["spec"]["activeDeadlineSeconds"] = 21600
         assert state() == before
 
         policy = "networkPolicy.enabled=true,networkPolicy.restrictEgress=true"
