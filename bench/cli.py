@@ -268,7 +268,7 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
         applicability.require_effect(suite, options, declared)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
-    _warn_of_overridden_options(suite, declared)
+    _check_overridden_options(suite, declared)
     if _subject_of(suite) != _subject_of(defined):
         suite = msgspec.structs.replace(suite, summary="")  # it would describe what does not run
     _run(suite, folder, options)
@@ -356,7 +356,7 @@ def run_command(folder: Path | None, **options: Any) -> None:
         applicability.require_effect(suite, options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
-    _warn_of_overridden_options(suite)
+    _check_overridden_options(suite)
     if options["endpoints"] is None:
         _run(suite, folder, options)
     directory = folder or default_directory(suite.name)
@@ -364,9 +364,13 @@ def run_command(folder: Path | None, **options: Any) -> None:
         _run(suite, directory, options, credentials)
 
 
-def _warn_of_overridden_options(suite: Suite, declared: Sequence[TargetEntry] = ()) -> None:
+def _check_overridden_options(suite: Suite, declared: Sequence[TargetEntry] = ()) -> None:
     context = click.get_current_context()
     given = [name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE]
+    try:
+        applicability.reject_overridden(suite, given)
+    except SuiteError as error:
+        raise click.UsageError(str(error)) from None
     for warning in applicability.option_warnings(suite, given, declared):
         click.echo(f"warning: {warning}", err=True)
 

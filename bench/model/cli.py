@@ -10,7 +10,7 @@ import click
 
 from bench.output import print_json, print_table
 from replica.text.output import printable
-from synod.cli.arguments import OutputPath
+from synod.cli.arguments import OutputPath, reject_options
 from synod.cli.lazy import LazyGroup
 
 from .advise_options import SHARED, TREE_ONLY, ranking_options, reject_unused_options
@@ -47,6 +47,8 @@ def figures(out: Path, as_json: bool) -> None:
     """Reproduce the model figures and the formula table of the SIGMOD 2019 study."""
     from .figures import FIGURES, distilled_table, draw
 
+    if as_json:
+        reject_options("cannot be used with --json, which plots nothing", "out")
     computed = [make() for make in FIGURES.values()]
     table = distilled_table()
     if as_json:

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from bench.output import print_json, print_table
-from synod.cli.arguments import OutputPath
+from synod.cli.arguments import OutputPath, reject_options
 
 from .errors import ModelError, Saturated
 
@@ -76,6 +76,11 @@ def predict(
     By default this uses the Synod model with this machine's calibration (`synod model calibrate`); --study uses the
     model and constants of the SIGMOD 2019 study. A rate beyond capacity is an error that states the capacity.
     """
+    if study:
+        unknown = ("workload", "in_flight", "durability", "batch_max", "calibration")
+        reject_options("cannot be used with --study, whose model does not have it", *unknown)
+    elif rates is not None:
+        reject_options("is for a closed loop, and --rate for an open one: give one of them", "in_flight")
     protocol, replicas, durability = fields["protocol"], fields["replicas"], fields["durability"]
     try:
         if study:

@@ -11,7 +11,7 @@ import click
 
 from bench.results import ResultsError, read_results
 from replica.text.output import printable
-from synod.cli.arguments import NumberRange, OutputPath
+from synod.cli.arguments import NumberRange, OutputPath, reject_options
 
 if TYPE_CHECKING:
     from bench.report.compare import Side
@@ -93,6 +93,8 @@ def export(
     """
     from bench.report.table_export import as_csv, rows_of, series_rows, write_parquet
 
+    if not figures:
+        reject_options("needs --figures", "column_mm")
     try:
         result = [read_results(folder) for folder in folders]
         rows = rows_of(result)

@@ -61,18 +61,25 @@ def require_one_topology(suite: Suite) -> None:
             )
 
 
-def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[TargetEntry] = ()) -> Iterator[str]:
-    """Yield a warning for each option that another one, or the suite, overrides.
-
-    ``given`` are the parameters on the command line. These are no errors, because releases have accepted them.
-    """
+def reject_overridden(suite: Suite, given: Collection[str]) -> None:
+    """Raise `SuiteError` for a parameter on the command line that another one, or the suite, overrides in every run."""
     if "arrivals" in given and "rate" not in given:
-        yield "--arrivals has no effect without --rate"
+        raise SuiteError("--arrivals has no effect without --rate")
     if "batch_max" in given and "no_batching" in given:
-        yield "--batch-max has no effect with --no-batching"
-    load = "rate" if "rate" in given else "in_flight"
-    if "saturate" in given and load in given:
-        yield f"--saturate chooses the loads, and ignores the values of --{load.replace('_', '-')}"
+        raise SuiteError("--batch-max has no effect with --no-batching")
+    if "saturate" in given and "in_flight" in given and "rate" not in given:
+        raise SuiteError("--saturate chooses the loads, so --in-flight has no effect")
+    runs = [(each, entry) for each in suite.experiments for entry in targets_of(each, suite.targets)]
+    for name in sorted(given):
+        reasons = [next(_overridden_options(experiment, [entry], [name]), "") for experiment, entry in runs]
+        if reasons and all(reasons):
+            raise SuiteError(f"{reasons[0]}, and has no effect on any other")
+
+
+def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[TargetEntry] = ()) -> Iterator[str]:
+    """Yield a warning for each parameter on the command line that has only a part of its effect."""
+    if "saturate" in given and "rate" in given:  # it still selects the open loop
+        yield "--saturate chooses the loads, and ignores the values of --rate"
     if "protocols" in given:
         if any(entry.target == "gateway" for entry in suite.targets):
             yield "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"

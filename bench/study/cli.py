@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from replica.text.output import printable
-from synod.cli.arguments import Duration, NumberRange, OutputPath
+from synod.cli.arguments import Duration, NumberRange, OutputPath, reject_options
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -99,6 +99,8 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
 
     if real and scheduler is not None:
         raise click.UsageError("--scheduler spreads simulated runs, and cannot be combined with --real")
+    if real:
+        reject_options("is for simulated runs, and cannot be combined with --real", "costs")
     try:
         options = StudyOptions(
             figures=select_figures([name.strip() for name in ",".join(names).split(",") if name.strip()]),
@@ -120,7 +122,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     for each in omitted:
         click.echo(printable(f"skipped: {each.figure}: {each.what}: {each.reason}"))
     given = _shared_options(scale, seed, real)
-    with _dask_pool(scheduler) as pool, _use_costs(None if real else costs, target, real=real) as used:
+    with _dask_pool(scheduler) as pool, _use_costs(costs, target, real=real) as used:
         remote = StudyWorkers(pool, suite, used, target) if pool is not None and used is not None else None
         status = execute(
             suite,

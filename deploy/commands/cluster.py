@@ -43,7 +43,7 @@ from replica.consensus.interface import LEADER_REGION
 from replica.files.unfinished import is_unfinished
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
-from synod.cli.arguments import Duration, timeout_option
+from synod.cli.arguments import Duration, reject_options, timeout_option
 from synod.cli.recover import WARNING
 from synod.cli.serve import warn_of_weak_options
 from synod.cli.status import describe_health, table
@@ -136,6 +136,8 @@ def up(
         found = Cluster.open(folder)
         _require_same_settings(folder, found.layout)
     else:
+        if not (hosts or driver == "docker"):
+            reject_options("needs --driver docker or --hosts", "image")
         found = Cluster.create(
             folder,
             driver=driver,

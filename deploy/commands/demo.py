@@ -56,6 +56,8 @@ def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None
         with connect(endpoints) as store:
             best = moons.main(Metadata(store), pause_s=0.0 if once else PAUSE_S, say=click.echo)
         click.echo(f"The best of them is {best.label}, and now {moons.PRODUCTION}.")
+        if console.poll():
+            raise click.ClickException(f"the console has failed, with status {console.returncode}")
         if not once:
             click.echo("Press Ctrl-C to stop.")
             threading.Event().wait()

@@ -32,11 +32,13 @@ from replica.consensus.interface import LEADER_REGION, ConfigurationError
 from replica.node.config import spell
 from replica.text.output import json_text, printable
 from replica.wire.v1 import admin_pb2
-from synod.cli.arguments import combine_options, timeout_option
+from synod.cli.arguments import combine_options, reject_options, timeout_option
 from synod.cli.summaries import SummaryGroup
 
 POLL_S: Final = 0.05
 NEWCOMER_POLL_S: Final = 0.25
+
+_STARTS_ITS_OWN: Final = "needs --endpoints: in a cluster's directory, this command starts a replica of its own"
 
 
 @click.group(cls=SummaryGroup)
@@ -111,6 +113,7 @@ def replace(
         _print_endpoints(target, endpoints)
         return
     cluster = target.cluster()
+    reject_options(_STARTS_ITS_OWN, "client", "peer", "wait")
     added = cluster.replace(old, new, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} has replaced replica {old}")
     _print_endpoints(target, cluster.endpoints, cluster.notes)
@@ -170,6 +173,7 @@ def add(
         _print_endpoints(target, endpoints)
         return
     cluster = target.cluster()
+    reject_options(_STARTS_ITS_OWN, "client", "peer", "wait", "zone")
     added = cluster.add(new, region=region, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} is a member; there are {len(cluster.layout.replicas)}")
     _print_endpoints(target, cluster.endpoints, cluster.notes)

@@ -24,7 +24,7 @@ from replica.client.options import OptionFields
 from replica.client.store_choice import ENDPOINTS_VARIABLE, find_choice, select_url, with_choice
 from replica.files.unfinished import is_unfinished
 from replica.text.output import printable
-from synod.cli.arguments import combine_options
+from synod.cli.arguments import combine_options, reject_options
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -160,6 +160,9 @@ def target_options(function: F) -> F:
             tls = with_choice(endpoints, tls)
         except InvalidArgument as error:
             raise click.ClickException(str(error)) from None
+        if not endpoints:
+            why = "needs --endpoints: a cluster's directory has its own certificates, and takes SYNOD_TOKEN"
+            reject_options(why, "tls_authority", "tls_certificate", "tls_key", "token")
         embedded = _is_embedded(endpoints)
         target = ClusterTarget(
             named=named,

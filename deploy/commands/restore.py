@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.core import ParameterSource
 
 from deploy.cluster import Cluster, ClusterError
 from deploy.commands.options import base_port_option, cli_errors, parse_option
@@ -22,7 +21,7 @@ from replica.files.unfinished import MARKER, is_unfinished, marked_unfinished
 from replica.text.output import printable
 from replica.text.plurals import counted
 from synod.cli import complete_backup
-from synod.cli.arguments import command_line
+from synod.cli.arguments import command_line, reject_options
 from synod.cli.backup import backup_input
 from synod.cli.serve import read_config, warn_of_weak_options
 
@@ -110,16 +109,17 @@ def restore(
 
     if not complete_backup.is_repository(file):
         needs = "needs the directory or URL of `synod backup --all`"
-        _reject_options(needs, "snapshot", "only_list", "files", "extract")
+        reject_options(needs, "snapshot", "only_list", "files", "extract")
     if not files:
-        _reject_options("needs --files", "artifacts")
+        reject_options("needs --files", "artifacts")
     if only_list or rehearse or files or extract:
         if only_list + rehearse + files + bool(extract) > 1:
             raise click.UsageError("--list, --rehearse, --files and --extract exclude one another")
         targets = ("config", "settings", "label", "endpoints", "folder", "revision_gap", *layout)
         why = "cannot be used with --list, --rehearse, --files or --extract"
-        _reject_options(why, *targets, *(() if files else ("replace",)))
+        reject_options(why, *targets, *(() if files else ("replace",)))
         if only_list:
+            reject_options("cannot be used with --list, which prints all snapshots", "snapshot")
             complete_backup.list_snapshots(file)
         elif files:
             complete_backup.put_files_back(file, snapshot, artifacts, replace=replace)
@@ -129,10 +129,10 @@ def restore(
             _rehearse(file, snapshot)
         return
     if folder is not None:
-        _reject_options("cannot be used with --folder", "config", "settings", "label", "replace", "endpoints")
+        reject_options("cannot be used with --folder", "config", "settings", "label", "replace", "endpoints")
         _restore_local_cluster(file, snapshot, folder, revision_gap, layout)
         return
-    _reject_options("needs --folder", *layout)
+    reject_options("needs --folder", *layout)
     try:
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
             from replica.node.config.exposure import awaits_authentication
@@ -156,7 +156,7 @@ def restore(
                 click.echo("if a cluster of this name has run before, restore every member again with a new --label")
             click.echo("start the replicas once every member is restored and has printed this cluster name")
         else:
-            _reject_options("is for a replica of a cluster", "config", "settings", "label")
+            reject_options("is for a replica of a cluster", "config", "settings", "label")
             url = endpoints or os.environ.get("SYNOD_ENDPOINTS")
             if not url:
                 raise click.UsageError(
@@ -184,13 +184,6 @@ def _rehearse(file: str, snapshot: str | None) -> None:
     else:
         with backup_input(file) as source:
             complete_backup.rehearse(source, None)
-
-
-def _reject_options(why: str, *names: str) -> None:
-    context = click.get_current_context()
-    for option in context.command.params:
-        if option.name in names and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"{option.opts[0]} {why}")
 
 
 def _scratch_for(data: Path) -> Path | None:

@@ -21,7 +21,7 @@ from replica.files.atomic_files import write_atomically
 from replica.files.textfiles import TextFileError, read_text
 from replica.kv.auth.records import Token
 from replica.text.output import json_text, printable
-from synod.cli.arguments import Duration
+from synod.cli.arguments import Duration, reject_options
 from synod.cli.auth import with_role_option
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import exit_on_error
@@ -66,7 +66,11 @@ def certs(
     """
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     renew_all = renew and not (wanted or clients or servers)
-    existing = {path.stem for path in folder.glob("*.pem")}
+    existing, problems = {path.stem for path in folder.glob("*.pem")}, []
+    if not (wanted or servers or renew_all):
+        reject_options("needs --replica, --replicas or --server", "hosts")
+    if renew_all and not existing - {AUTHORITY}:
+        raise click.ClickException(f"{folder} has no certificate to renew; check the directory's name")
     try:
         authority = CertificateAuthority(folder, days=days)
         if renew_all:
@@ -77,9 +81,11 @@ def certs(
         issued = []
         for replica, kept in known.items():
             issued.append(authority.replica(replica, kept + added or LOOPBACK, renew=renew))
-            if kept and not renew and (missing := [host for host in added if host not in kept]):
-                click.echo(f"Warning: replica-{replica} lacks {', '.join(missing)}; --renew adds hosts", err=True)
         issued += [authority.client(each, renew=renew, hosts=added or LOOPBACK) for each in servers]
+        for files in issued:
+            name = files.certificate.stem
+            if missing := [host for host in added if host not in authority.alternative_names(name)]:
+                problems.append(f"{name} lacks {', '.join(missing)}; --renew adds hosts")
         issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
@@ -87,14 +93,16 @@ def certs(
     if renew:
         _warn_of_first_issues(folder, existing, issued_names)
     if renew_all:
-        if not issued:
-            click.echo(printable(f"Warning: nothing was renewed in {folder}; check the directory's name"), err=True)
-        for name in sorted(existing - {AUTHORITY, *issued_names}):
-            warning = f"{name}.pem was not renewed, because {name}.key is missing or another CA issued it"
-            click.echo(printable(f"Warning: {warning}; renew it with --replica, --client or --server"), err=True)
+        problems += [
+            f"{name}.pem was not renewed, because {name}.key is missing or another CA issued it; renew it with "
+            "--replica, --client or --server"
+            for name in sorted(existing - {AUTHORITY, *issued_names})
+        ]
     click.echo(printable(f"authority: {folder / 'authority.pem'}"))
     for files in issued:
         click.echo(printable(f"{files.certificate.stem}: {files.certificate} {files.key}"))
+    if problems:
+        raise click.ClickException(". ".join(problems))
 
 
 def _warn_of_first_issues(folder: Path, existing: set[str], issued: list[str]) -> None:
@@ -166,8 +174,10 @@ def token(
     if adding or rotate:
         fields = {"sha256": hash_token(secret), **fields}
     _check_fields(fields, adding=adding, update=update, revoke=revoke)
+    if file is not None and not (revoke or rotate):
+        reject_options("has no effect on FILE: for a token of the cluster, leave out FILE", "endpoints")
     name = _utf8(name, "--name")
-    keeps_expiry, note = rotate and expires is None, ""
+    keeps_expiry, note, problem = rotate and expires is None, "", ""
     if file is None:
         from deploy.security.cluster_tokens import set_token
 
@@ -182,12 +192,14 @@ def token(
         if keeps_expiry:
             note = _check_kept_expiry(_read_tokens(file), name)
         if revoke or rotate:
-            _revoke_in_cluster(file, name, connection, rotating=rotate, as_json=as_json)
+            problem = _revoke_in_cluster(file, name, connection, rotating=rotate, as_json=as_json)
         _change_file(file, name, None if revoke else fields, adding=adding)
     if "sha256" in fields:
         click.echo(json_text({"token": secret}) if as_json else secret)
     if note:
         click.echo(note, err=True)
+    if problem:
+        raise click.ClickException(f"{file} is changed, but the old token is {problem}")
 
 
 def _check_kept_expiry(tokens: Iterable[Token], name: str) -> str:
@@ -252,28 +264,34 @@ def _list_or_import(file: Path | None, connection: dict[str, Any], *, importing:
         click.echo(printable(f"{row['name']}: {row['outcome']}" if importing else format_token(row)))
 
 
-def _revoke_in_cluster(file: Path, name: str, connection: dict[str, Any], *, rotating: bool, as_json: bool) -> None:
-    """Revoke a file's tokens of ``name`` in the cluster, or warn. Only with ``--endpoints`` is a failure fatal."""
+def _revoke_in_cluster(file: Path, name: str, connection: dict[str, Any], *, rotating: bool, as_json: bool) -> str:
+    """Revoke a file's tokens of ``name`` in the cluster, and return what has failed.
+
+    Only with ``--endpoints`` does a failure keep the file from changing, which may be the way to revoke in an outage.
+    """
     from replica.client import SynodError, Unsupported
 
     source = click.get_current_context().get_parameter_source("endpoints")
+    outcome = "not revoked in the cluster ({}): the token stays valid if it was imported or another file has it"
     reason = "no endpoints were given"
     if source is not ParameterSource.DEFAULT:
         digests = [entry.digest for entry in _read_tokens(file) if entry.name == name]
         if rotating and len(digests) > 1:
-            return  # the edit of the file is refused
+            return ""  # the edit of the file is refused
         with exit_on_error(as_json=as_json), open_store(**connection) as store:
             try:
                 for digest in digests:
                     store.auth.revoke_digest(digest)
-            except SynodError as error:
-                if source is ParameterSource.COMMANDLINE and not isinstance(error, Unsupported):
-                    raise
+            except Unsupported as error:
                 reason = error.reason
+            except SynodError as error:
+                if source is ParameterSource.COMMANDLINE:
+                    raise
+                return outcome.format(error.reason)
             else:
-                return
-    warning = f"not revoked in the cluster ({reason}): the token stays valid if it was imported or another file has it"
-    click.echo(printable(f"Warning: {warning}"), err=True)
+                return ""
+    click.echo(printable(f"Warning: {outcome.format(reason)}"), err=True)
+    return ""
 
 
 def _read_tokens(file: Path) -> list[Token]:

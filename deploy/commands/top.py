@@ -22,8 +22,9 @@ from replica.client.transport.addresses import Addresses
 from replica.client.transport.grpc import parse_endpoints
 from replica.text.output import json_text
 from replica.wire.v1 import admin_pb2
-from synod.cli.arguments import Duration
+from synod.cli.arguments import Duration, is_given
 from synod.cli.connection import client_options, connection_options
+from synod.cli.exit_status import NOT_DONE, fail
 from synod.cli.status import describe_health, table
 
 CLEAR = "\x1b[H\x1b[J"
@@ -75,7 +76,10 @@ class ReplicaSample(msgspec.Struct, kw_only=True):
 class Sampler:
     """Samples the replicas of a cluster, and keeps their previous counters to compute rates."""
 
-    def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], access: admin.Access = admin.OPEN, timeout_s: float = STATUS_TIMEOUT_S
+    ) -> None:
+        self._timeout_s = timeout_s
         self._endpoints = endpoints
         self._access = access
         self._before: dict[str, tuple[float, Mapping[str, float]]] = {}
@@ -101,9 +105,9 @@ class Sampler:
 
     def _fetch(self, endpoint: str) -> tuple[ReplicaSample, admin_pb2.StatusReply | None]:
         try:
-            reply = admin.status(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access)
+            reply = admin.status(endpoint, timeout_s=self._timeout_s, access=self._access)
             # A replica that waits to join has no epoch, and gives out no metrics.
-            text = admin.metrics(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access) if reply.epoch else ""
+            text = admin.metrics(endpoint, timeout_s=self._timeout_s, access=self._access) if reply.epoch else ""
             counters = counters_of(text)
         except admin.AdminError as error:
             return ReplicaSample(endpoint=endpoint, problem=str(error)), None
@@ -172,7 +176,8 @@ def top(
 ) -> None:
     """Show live replica status: role, ballot, lag, throughput and queues.
 
-    Rates cover the time since the previous sample. With --json, print one line per sample.
+    Rates cover the time since the previous sample. With --json, print one line per sample. If no replica answers
+    the last sample of --count, the exit status is 5.
     """
     try:
         tls = client_options(
@@ -181,7 +186,11 @@ def top(
         access = admin.Access(
             authority=tls["tls_authority"], certificate=tls["tls_certificate"], key=tls["tls_key"], token=token
         )
-        sampler = Sampler(Addresses(endpoints, parse_endpoints).now(), access)
+        sampler = Sampler(
+            Addresses(endpoints, parse_endpoints).now(),
+            access,
+            timeout_s if is_given("timeout_s") else STATUS_TIMEOUT_S,
+        )
     except InvalidArgument as error:
         raise click.BadParameter(error.reason, param_hint="--endpoints") from None
     try:
@@ -195,6 +204,8 @@ def top(
                 click.echo(line)
     except KeyboardInterrupt:
         return
+    if not any(sample.replica for sample in samples):
+        fail("no replica answers", NOT_DONE)
 
 
 def _samples(sampler: Sampler, interval_s: float, count: int) -> Iterator[list[ReplicaSample]]:

@@ -70,7 +70,7 @@ def release(target: ClusterTarget, *, data: Path | None) -> None:
         raise click.ClickException(f"a new hold at level {reply.level} was placed meanwhile, and is in force")
     click.echo(f"released on {_name(reply.stored)}; the feature level rises once all members are upgraded and up")
     if reply.unreachable:
-        click.echo(
+        raise click.ClickException(
             f"no answer from {_name(reply.unreachable)}: a hold that is stored only there stays in force, so repeat "
             "the command when all members are up"
         )

@@ -89,9 +89,18 @@ class CertificateAuthority:
         replicas = [int(match[1]) for name in own if (match := re.fullmatch(r"replica-(\d+)", name))]
         return replicas, [name for name in own if not name.startswith("replica-")]
 
+    def alternative_names(self, name: str) -> list[str]:
+        """Return the hosts and other names in a certificate; none if it does not exist. Raises `CertificateError`."""
+        from cryptography import x509
+
+        if not self._path(name, "pem").exists():
+            return []
+        values = (extension.value for extension in self._read(name).extensions)
+        return [str(each.value) for value in values if isinstance(value, x509.SubjectAlternativeName) for each in value]
+
     def hosts_of(self, replica: int) -> list[str]:
         """Return the hosts in a replica's certificate; none if it has no certificate. Raises `CertificateError`."""
-        return [name for name in self._alternative_names(f"replica-{replica}") if name != replica_name(replica)]
+        return [name for name in self.alternative_names(f"replica-{replica}") if name != replica_name(replica)]
 
     def client(self, name: str, *, renew: bool = False, hosts: Sequence[str] = ()) -> CertificateFiles:
         """Issue a client certificate; with ``hosts``, which a renewal keeps, a server's. Raises `CertificateError`."""
@@ -103,21 +112,13 @@ class CertificateAuthority:
             raise CertificateError(f"{name!r} is reserved for the CA or a replica")
         if any(re.fullmatch(r"replica-\d+\.synod", host) for host in hosts):
             raise CertificateError(f"{name!r} cannot have a replica's name among its hosts")
-        hosts = [*(self._alternative_names(name) if renew else ()), *hosts]
+        hosts = [*(self.alternative_names(name) if renew else ()), *hosts]
         return self._issue(name, hosts, server=bool(hosts), renew=renew)
 
     # -------------------------------------------------------------------------------------------------------- internal
 
     def _path(self, name: str, kind: str) -> Path:
         return self.directory / f"{name}.{kind}"
-
-    def _alternative_names(self, name: str) -> list[str]:
-        from cryptography import x509
-
-        if not self._path(name, "pem").exists():
-            return []
-        values = (extension.value for extension in self._read(name).extensions)
-        return [str(each.value) for value in values if isinstance(value, x509.SubjectAlternativeName) for each in value]
 
     def _read(self, name: str) -> x509.Certificate:
         from cryptography import x509

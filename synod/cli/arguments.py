@@ -86,6 +86,18 @@ class OutputPath(click.Path):
         return found
 
 
+def is_given(name: str) -> bool:
+    """Return True if the running command's parameter is on the command line, and not from a variable or a default."""
+    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def reject_options(why: str, *names: str) -> None:
+    """Raise a usage error if one of these parameters is on the command line, where it would have no effect."""
+    for option in click.get_current_context().command.params:
+        if option.name in names and is_given(option.name):
+            raise click.UsageError(f"{option.opts[0]} {why}")
+
+
 def command_line() -> str:
     """Return the running command as it was typed, to be stored and repeated. The credentials in URLs are left out."""
     context = click.get_current_context()

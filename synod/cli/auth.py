@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.text.output import json_text, printable
-from synod.cli.arguments import Duration
+from synod.cli.arguments import Duration, reject_options
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
 from synod.cli.summaries import SummaryGroup
@@ -490,6 +490,8 @@ def create_token(
     if login:
         password = _read_password(login, password_stdin=password_stdin, new=False)
         connection["token"] = password_token(login, password or "")
+    else:
+        reject_options("needs --user", "password_stdin")
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         lasts = parse_password_token(connection["token"]) or store.auth.whoami().rights.admin
         token = store.auth.create_own_token(

@@ -15,6 +15,7 @@ import click
 from replica.files.scratch_files import remove_abandoned, scratch_file
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import reject_options
 from synod.cli.complete_backup import back_up_all, is_out_of_space, prune_all, scrub_option
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
@@ -100,6 +101,8 @@ def backup(
         _check_file(file, keep, verify=verify)
     if is_local and (revision or quorum or verify):
         raise click.UsageError("--data and --no-quorum exclude --revision, --quorum and --verify")
+    if data is not None:
+        reject_options("and --data name two stores: give one of them", "endpoints")
     if file == "-" and not verify and sys.stdout.isatty():
         raise click.UsageError("a backup is binary: redirect the standard output")
     write = partial(_write, data, connection, revision, quorum is not False)
@@ -118,9 +121,10 @@ def _prune(location: str, keep: int | None, *, complete: bool, as_json: bool) ->
     from replica.backup.retention import list_backups, prune_directory
     from replica.storage.snapshots.backup import BackupError
 
-    given = click.get_current_context().params
-    if not keep or any(given[name] for name in ("verify", "revision", "repair")):
-        raise click.UsageError("--prune needs --keep N, and excludes --verify, --revision and --repair")
+    if not keep:
+        raise click.UsageError("--prune needs --keep N")
+    contents = ("revision", "data", "quorum", "artifacts", "include", "allow_missing_external")
+    reject_options("cannot be used with --prune, which makes no backup", "verify", "repair", "scrub_mib", *contents)
     if complete or "://" in location or not list_backups(Path(location)):
         prune_all(location, keep, as_json=as_json)
         return
@@ -143,6 +147,8 @@ def _check_file(file: str, keep: int | None, *, verify: bool) -> None:
     from replica.backup.retention import point_to_newest
 
     piped, path = file == "-", Path(file)
+    if verify:
+        reject_options("cannot be used with --verify, which only reads FILE", "revision", "quorum")
     if keep and (piped or verify):
         raise click.UsageError("--keep adds a backup to a directory: it excludes - and --verify")
     if not (keep or piped) and path.is_dir():

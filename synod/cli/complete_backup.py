@@ -207,21 +207,24 @@ def describe_scrub(report: ScrubReport) -> list[str]:
 
 
 def list_snapshots(source: str) -> None:
-    """Print the snapshots of a complete backup."""
+    """Print the snapshots of a complete backup. Exits with a failure if one cannot be read."""
     from synod.complete_backup.snapshots import CompleteBackups
     from synod.filestore.errors import ContentError
 
     with _backup_errors():
-        backups = CompleteBackups(source)
+        backups, unreadable = CompleteBackups(source), 0
         for name in backups.names() or [backups.choose(None)]:
             try:
                 snapshot = backups.read(name)
             except ContentError as error:
                 _echo([f"{name}  {error}"])
+                unreadable += 1
                 continue
             header, lacking = snapshot.header, len(snapshot.problems)
             contents = f"revision {header.revision} of {header.cluster}, {counted(snapshot.footer.keys, 'key')}"
             _echo([f"{name}  {contents}, {counted(lacking, 'problem')}" if lacking else f"{name}  {contents}"])
+    if unreadable:
+        fail(f"{counted(unreadable, 'snapshot')} cannot be read", FAILED)
 
 
 @contextmanager

@@ -13,7 +13,7 @@ import click
 from click.core import ParameterSource
 
 from replica.extras import require
-from synod.cli.arguments import Duration, timeout_option
+from synod.cli.arguments import Duration, reject_options, timeout_option
 from synod.cli.connection import client_options, endpoints_option, tls_options
 from synod.cli.environment import prefix_options
 from synod.cli.exit_status import USAGE, exit_on_error, fail
@@ -142,6 +142,14 @@ def console(
     """
     if teams and click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT:
         raise click.UsageError("--teams serves the prefixes of all teams: leave out --prefix and --team")
+    if not certificate:
+        reject_options("needs --certificate", "key")
+    if not (oidc_issuer or oidc_client_id):
+        reject_options(
+            "needs --oidc-issuer", "oidc_client_secret_file", "oidc_client_auth", "oidc_ca_file", "oidc_scopes"
+        )
+    if not webhook_hosts:
+        reject_options("needs --webhook-host", "webhook_ca_file")
     require("console")
     from synod.console import Settings
     from synod.console.server import StartupError, serve

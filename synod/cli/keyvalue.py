@@ -201,6 +201,8 @@ def range_(
         ends = {"prefix": from_argument(prefix or "")}
     elif prefix is not None:
         raise click.UsageError("give a PREFIX, or --first and --last")
+    if only_count and limit:
+        raise click.UsageError("--limit cannot be used with --count, which counts all keys")
     with exit_on_error(as_json=as_json), open_store(**connection) as store, _advise_on_compacted(changed_since):
         if only_count and not changed_since:
             click.echo(store.count(**ends, revision=revision, consistency=consistency))

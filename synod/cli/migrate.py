@@ -14,6 +14,7 @@ import click
 from replica.text.addresses import split_address
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import reject_options
 from synod.cli.connection import client_options, connection_options
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from synod.cli.summaries import SummaryGroup
@@ -44,6 +45,7 @@ def migrate() -> None:
     "were up to date continue; use it only if the source gets no further writes.  [default: 1000000000]",
 )
 @click.option("--skip-users", is_flag=True, help="Do not copy users and roles.")
+@click.option("--allow-anonymous", is_flag=True, help="Copy a protected source into a target without authentication.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a file without a SHA-256, such as a copied database.")
 @click.option("--user", default="", envvar="ETCDCTL_USER", metavar="NAME:PASSWORD", help="Credentials for etcd.")
 @click.option("--cacert", default="", metavar="FILE", help="CA certificate of etcd; turns TLS on.")
@@ -57,11 +59,17 @@ def etcd(source: str, *, as_json: bool, **options: Any) -> None:
     revisions, versions and leases. Everything is checked before the first write and compared after the last. The store
     refuses clients meanwhile. Run the command again to resume after an interruption. Needs an admin token where tokens
     are on, and free space for a copy of the data in TMPDIR.
+
+    If the source requires authentication, enable it in the target first. Passwords are not copied.
     """
     if options["back"] and options["gap"] is not None:
         raise click.UsageError("--bump-revision cannot be used with --back: a running etcd assigns its own revisions")
     if (options["cert"] or options["key"]) and not options["cacert"]:
         raise click.UsageError("--cert and --key need --cacert")
+    if options["back"] or not Path(source).is_file():
+        reject_options("is for a snapshot, and SOURCE is not a file", "skip_hash_check")
+    else:
+        reject_options("is for a running etcd, and SOURCE is a file", "user", "cacert", "cert", "key")
     report = _run(_migrate(source, **options), as_json=as_json)
     warnings = [*report.warnings, *_account_warnings(report)]
     if as_json:
@@ -109,13 +117,12 @@ def _run(work: Coroutine[Any, Any, T], *, as_json: bool) -> T:
     sys.exit(FAILED)
 
 
-async def _migrate(
-    source: str, *, back: bool, dry_run: bool, gap: int | None, skip_hash_check: bool, skip_users: bool, **options: Any
-) -> Report:
+async def _migrate(source: str, *, back: bool, gap: int | None, skip_hash_check: bool, **options: Any) -> Report:
     from replica.gateways.etcd import migration
     from replica.kv.history_origin import REVISION_GAP
 
     credentials = {name: options.pop(name) for name in ("user", "cacert", "cert", "key")}
+    choices = {name: options.pop(name) for name in ("dry_run", "skip_users", "allow_anonymous")}
     async with AsyncExitStack() as stack:
         source_store: Etcd | Snapshot
         if not back and await asyncio.to_thread(Path(source).is_file):
@@ -135,10 +142,8 @@ async def _migrate(
 
         shown = progress if sys.stderr.isatty() else lambda _done, _total: None
         if back and isinstance(source_store, migration.Etcd):
-            return await migration.migrate(here, source_store, shown, dry_run=dry_run, skip_users=skip_users)
-        return await migration.migrate(
-            source_store, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run, skip_users=skip_users
-        )
+            return await migration.migrate(here, source_store, shown, **choices)
+        return await migration.migrate(source_store, here, shown, gap=REVISION_GAP if gap is None else gap, **choices)
 
 
 async def _abandon(connection: dict[str, Any]) -> int | None:
@@ -195,7 +200,7 @@ def _account_warnings(report: Report) -> list[str]:
     if report.accounts_copied:
         names = ", ".join(report.passwords_to_set)
         return [f"passwords are not copied; set them again with `synod user passwd NAME` for: {names}"] if names else []
-    if problem:
+    if problem:  # only with --back, which copies none
         return [f"users and roles are not copied, and cannot be listed: {problem}"]
     named = [f"{kind} {', '.join(names)}" for kind, names in (("users", users), ("roles", roles)) if names]
     return [f"not copied: {'; '.join(named)}"] if named else []

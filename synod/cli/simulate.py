@@ -18,7 +18,7 @@ import msgspec
 from replica.system.children import safe_path
 from replica.text.output import printable_message
 from replica.text.plurals import counted
-from synod.cli.arguments import OutputPath
+from synod.cli.arguments import OutputPath, is_given, reject_options
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -161,8 +161,7 @@ def simulate(
                 raise click.UsageError(f"{use} one run: name it with --replay SEED or --plan FILE")
         _sweep(settings, seeds, jobs, scheduler, as_json=as_json)
         return
-    for name in filter(_is_given, ("seeds", "jobs")):
-        click.echo(f"warning: --{name} has no effect, because --replay and --plan make a single run", err=True)
+    reject_options("has no effect, because --replay and --plan make a single run: leave it out", "seeds", "jobs")
     settings = msgspec.structs.replace(settings, plan_file=str(plan_file or ""))
     seed, plan = replay or 0, None
     if shrink:
@@ -172,7 +171,7 @@ def simulate(
     elif plan_file is not None:
         plan = _read_plan(plan_file)
         _check_arguments_against_plan(settings, replay, plan, plan_file)
-        if plan.replicas and not _is_given("replicas"):
+        if plan.replicas and not is_given("replicas"):
             settings = msgspec.structs.replace(settings, replicas=plan.replicas)
     if plan is not None:
         seed = plan.seed
@@ -379,7 +378,7 @@ def _read_plan(path: Path) -> Plan:
 
 
 def _check_arguments_against_plan(settings: RunSettings, seed: int | None, plan: Plan, path: Path) -> None:
-    """Raise `click.UsageError` for a seed or an option that contradicts the plan, and warn of unused arguments."""
+    """Raise `click.UsageError` for a seed or an option that contradicts the plan, or that it overrides."""
     if seed is not None and seed != plan.seed:
         raise click.UsageError(
             f"--replay {seed} differs from the plan in {path}, which has seed {plan.seed}. "
@@ -390,13 +389,7 @@ def _check_arguments_against_plan(settings: RunSettings, seed: int | None, plan:
             f'--option {names[0]} differs from the plan, which fixes all options. Set it under "options" in {path}'
         )
     # A plan does not record the arguments that it was drawn from, so these two cannot be compared with it.
-    for name in ("faults", "operations"):
-        if _is_given(name):
-            click.echo(f"warning: --{name} has no effect, because the plan fixes the {name}", err=True)
-
-
-def _is_given(option: str) -> bool:
-    return click.get_current_context().get_parameter_source(option) is click.core.ParameterSource.COMMANDLINE
+    reject_options("has no effect, because the plan fixes it: leave it out", "faults", "operations")
 
 
 def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:

@@ -10,7 +10,7 @@ import click
 from click.core import ParameterSource
 
 from replica.text.output import json_text, printable
-from synod.cli.arguments import NumberRange, OutputPath
+from synod.cli.arguments import NumberRange, OutputPath, reject_options
 from synod.cli.datasets.constraints import VIOLATED, print_verdict, require_constraints, verdict_fields
 from synod.cli.datasets.exploration import diff, profile
 from synod.cli.datasets.impact import impact
@@ -37,7 +37,17 @@ if TYPE_CHECKING:
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
 
-_DETECTOR_FLAGS: Final = {"--labels", "--html", "--findings", "--questions", "--rows", "--dataset", "--record"}
+_DETECTOR_FLAGS: Final = {
+    "--labels",
+    "--html",
+    "--findings",
+    "--questions",
+    "--rows",
+    "--dataset",
+    "--record",
+    "--reformat",
+    "--limit",
+}
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
@@ -137,6 +147,12 @@ def check(
     """
     if fail_on_violation and not constraints:
         raise click.UsageError("--fail-on-violation needs --constraints FILE")
+    if not labels:
+        reject_options("needs --labels", "other_version")
+    if dataset and not record:
+        raise click.UsageError("--dataset publishes the findings, so it cannot be used with --no-record")
+    if record and not (dataset or _is_version(table) or constraints_only):
+        reject_options("needs NAME@VERSION as TABLE, or --dataset", "record")
     if constraints_only:
         _refuse_detector_flags()
         _check_constraints(table, constraints, split, options, connection, as_json=as_json, is_gate=fail_on_violation)
@@ -320,6 +336,12 @@ def evaluate(
         raise click.BadParameter(f"{', '.join(sorted(unknown))}: there are {', '.join(KINDS)}", param_hint="--errors")
     if bool(clean) == bool(kinds):
         raise click.UsageError("give the clean table beside the dirty one, or a clean one alone and --errors")
+    if clean:
+        reject_options("needs --errors", "rate")
+    if choose and draws > 1:
+        reject_options("cannot be used with --choose, which draws no rows", "draws")
+    if record and not any(map(_is_version, [dirty, clean or ""])):
+        reject_options("needs a table that is NAME@VERSION", "record")
     with table_errors(as_json=as_json):
         import msgspec
         import numpy as np

@@ -11,6 +11,7 @@ import click
 
 from replica.extras import MissingExtra, extra
 from replica.text.output import printable
+from synod.cli.arguments import is_given
 from synod.cli.connection import open_store
 from synod.cli.datasets.numbered_copies import companion_of, save_copy
 from synod.cli.exit_status import exit_on_error
@@ -82,12 +83,14 @@ def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
 
 
 def recording(publish: Callable[[], Artifact], *, as_json: bool) -> None:
-    """Publish a result that has been printed. A caller who may only read gets a warning."""
+    """Publish a result that has been printed. A caller who may only read gets a warning, unless it passed --record."""
     from replica.client import PermissionDenied
 
     try:
         made = publish()
     except PermissionDenied as error:
+        if is_given("record"):
+            raise
         click.echo(printable(f"Warning: the result was not recorded ({error.reason}); pass --no-record"), err=True)
     else:
         click.echo(printable(f"published {made.name}"), err=as_json)

@@ -80,6 +80,8 @@ def publish(
     The data are checksummed, so a reader gets exactly what was published, or an error. A table's format is detected,
     with a warning for each guess; the flags override that, and are stored with the version.
     """
+    if uri and copy is False:
+        raise click.UsageError("--uri copies the data, so it cannot be used with --no-copy")
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json, create=True) as metadata:
         from synod.datasets.content.publishing.publisher import in_place_note
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from replica.text.output import json_text, printable
+from synod.cli.arguments import reject_options
 from synod.cli.exit_status import EXIT_STATUS_HELP
 from synod.cli.md.artifact_root import root as root_command
 from synod.cli.md.attempts import attempts
@@ -50,8 +51,8 @@ def md() -> None:
     """Machine-learning metadata: types, artifacts, runs, versions, lineage.
 
     REF names an object: an id, '#number' as the console shows it, MLflow's id of a run, Type:name, an alias, or
-    name@version (name@latest) of a model, data set or package; or else the name of one run. Without endpoints, and
-    with no cluster at the default ones, the commands use the local store if there is one.
+    name@version (name@latest) of a model, data set or package; or else the name of one run. Without endpoints, the
+    commands use the cluster of `synod use`, or else the local store.
     """
 
 
@@ -191,6 +192,8 @@ def lineage(
     **connection: Any,
 ) -> None:
     """Print the lineage of an object as a tree."""
+    if as_json:
+        reject_options("and --json are two formats: give one of them", "as_dot")
     from synod.metadata.query.rendering.graphs import dot, svg, tree
 
     with open_metadata(as_json=as_json, **connection) as metadata:

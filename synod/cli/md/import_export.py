@@ -122,7 +122,10 @@ def export_command(
     if include:
         raise click.UsageError("--include is for an export to MLflow: no other has files")
 
+    problems = []
+
     def warn(problem: str) -> None:
+        problems.append(problem)
         click.echo(f"left out: {printable(problem)}", err=True)
 
     async def records(store: Any) -> AsyncIterator[Record]:
@@ -150,6 +153,8 @@ def export_command(
         click.echo(json_text({"file": file, "records": count}))
     elif file != "-":
         click.echo(f"{counted(count, 'record')} written to {printable(file)}")
+    if problems:
+        fail("the export is incomplete: it lacks what is listed as left out", FAILED)
 
 
 @click.command("import", epilog=EXIT_STATUS_HELP)

@@ -13,6 +13,7 @@ import click
 from replica.access.teams import team_prefix
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
+from synod.cli.arguments import reject_options
 from synod.cli.complete_backup import describe_scrub, metadata_backup, scrub_option, snapshot_names
 from synod.cli.connection import open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
@@ -183,11 +184,14 @@ def restore(
 
     It adds what the store and its artifact root lack. A deleted run comes back with its versions, and so does a deleted
     model that --model names; nothing else that was decided there is undone. An interrupted restore can be repeated.
-    Without endpoints, and with no cluster at the default ones, it creates the local store.
+    Without endpoints or a chosen cluster, it creates the local store.
     """
     from synod.metadata import Metadata
     from synod.metadata.tracking.artifacts.progress import progress_bar
 
+    if only_list:
+        selection = ("snapshot", "from_team", "from_prefix", "runs", "experiments", "models", "revive_purged")
+        reject_options("cannot be used with --list, which prints all snapshots", *selection)
     if from_team is not None:
         if from_prefix:
             raise click.UsageError("--from-team and --from-prefix each name a store: give one of them")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from replica.text.output import json_text, printable
+from synod.cli.arguments import reject_options
 from synod.cli.exit_status import EXIT_STATUS_HELP
 from synod.cli.md.common import (
     limit_option,
@@ -58,6 +59,8 @@ def promotions(
     """Print the moves of the alias NAME, newest first; or for a model, those of all its aliases and stages."""
     if count is not None and not watch:
         raise click.UsageError("--count needs --watch; --limit shortens the history")
+    if watch:
+        reject_options("shortens the history; with --watch, pass --count", "limit")
     with open_metadata(as_json=as_json, **connection) as metadata:
         if watch:
             with suppress(KeyboardInterrupt), metadata.watch_promotions(name, stage=stage) as moves:

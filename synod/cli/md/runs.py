@@ -218,6 +218,8 @@ def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: 
 
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")
+    if plot and as_json:
+        raise click.UsageError("--plot and --json are two formats: give one of them")
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_object(metadata, ref, at=at)
         # A model is often named like its run. It is meant only if it has metrics of its own.

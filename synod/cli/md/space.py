@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from synod.metadata.model import AnyObject
 
 STORAGE_FAILED: Final = 1
-"""Exit status of `synod md gc` when files could not be listed or removed."""
+"""Exit status when files could not be listed or removed."""
 
 dry_run_option = click.option("--dry-run", is_flag=True, help="Change nothing, and print what would happen.")
 keep_files_option = click.option("--keep-files", is_flag=True, help="Leave the files to gc and its grace period.")
@@ -74,6 +74,12 @@ def _print_report(report: Deletion, *, as_json: bool) -> None:
         click.echo(printable(f"warning: {error}"), err=True)
 
 
+def _finish(report: Deletion, *, as_json: bool) -> None:
+    _print_report(report, as_json=as_json)
+    if report.errors:
+        sys.exit(STORAGE_FAILED)
+
+
 @click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("ref", required=False)
 @click.option("--filter", "source", metavar="FILTER", help="Instead of REF: all runs that match, as for find.")
@@ -104,7 +110,8 @@ def delete(
     """Permanently delete a run, an experiment or an artifact, with its metrics and files.
 
     A run takes the files and models that it logged with it. If one of those is in use, nothing is deleted.
-    A long report is shortened; --json lists every object.
+    A long report is shortened; --json lists every object. If files cannot be removed, they are left to gc, and the
+    exit status is 1.
     """
     if (ref is None) == (source is None) or (type_name is not None and source is None):
         raise click.UsageError("name either a REF, or a --filter with an optional --type")
@@ -122,16 +129,17 @@ def delete(
             report = metadata.delete(target, dry_run=dry_run, **scope)
             if as_json:
                 click.echo(json_text({"deleted": None if dry_run else target.id, "report": to_builtins(report)}))
-                return
+                sys.exit(STORAGE_FAILED if report.errors else 0)
         else:
             scope["kind"] = None if type_name else "execution"
             if not (yes or dry_run):
                 scope["at"] = metadata.revision()
                 _print_report(preview := metadata.delete_all(type_name, source, dry_run=True, **scope), as_json=False)
-                if not (preview.deleted and click.confirm("Delete permanently?")):
+                if not preview.deleted:
                     return
+                click.confirm("Delete permanently?", abort=True)
             report = metadata.delete_all(type_name, source, dry_run=dry_run, **scope)
-    _print_report(report, as_json=as_json)
+    _finish(report, as_json=as_json)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -154,7 +162,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     with open_metadata(as_json=as_json, **connection) as metadata:
         target = require_unique(metadata, ref, metadata.lookup(ref))
         report = metadata.store.call(run)
-    _print_report(report, as_json=as_json)
+    _finish(report, as_json=as_json)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -177,7 +185,7 @@ def prune(*, run: str, keep: int, keep_best: Any, as_json: bool, **connection: A
     with open_metadata(as_json=as_json, **connection) as metadata:
         target = _lookup_target(metadata, run, prefer_run=True)
         report = metadata.prune(target, keep, keep_best=dict(keep_best), **arguments)
-    _print_report(report, as_json=as_json)
+    _finish(report, as_json=as_json)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -220,9 +228,7 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
         if all_stores:
             sys.exit(_collect_all(metadata.store, {"progress": reporter, **arguments}, as_json=as_json))
         report = metadata.gc(progress=reporter, **arguments)
-    _print_report(report, as_json=as_json)
-    if report.errors:
-        sys.exit(STORAGE_FAILED)
+    _finish(report, as_json=as_json)
 
 
 def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> int:
@@ -267,7 +273,7 @@ def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any
         space = metadata.usage(limit=limit, artifacts=artifacts)
     if as_json:
         click.echo(json_text(to_builtins(space)))
-        return
+        sys.exit(STORAGE_FAILED if space.garbage.errors else 0)
     click.echo(f"store {space.store or '(no id yet)'} at revision {space.revision}\n")
     for heading, sizes in (("RECORDS", space.records), ("FILES", space.files)):
         rows = sorted(((name, size.count, size.bytes) for name, size in sizes.items()), key=lambda row: -row[2])
@@ -283,4 +289,4 @@ def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any
         print_table((heading, "ID", "RECORDS", "FILES"), cells)
         click.echo()
     click.echo("With synod md gc --grace 0:")
-    _print_report(space.garbage, as_json=False)
+    _finish(space.garbage, as_json=False)

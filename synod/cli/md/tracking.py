@@ -12,6 +12,7 @@ import click
 from click.core import ParameterSource
 
 from replica.text.output import json_text, printable, printable_lines
+from synod.cli.arguments import reject_options
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
 from synod.cli.md.common import (
@@ -64,6 +65,8 @@ def sync(
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
     if assume_dead and not directories:
         raise click.UsageError("--assume-dead takes the directories of the runs that are dead; --list prints them")
+    if discard or only_list:
+        reject_options("cannot be used with --list or --discard, which upload nothing", "independent")
     runs = spooled_runs(directories, assume_dead=assume_dead)
     named = click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT
     if discard:
@@ -86,7 +89,7 @@ def sync(
     if not only_list:
         clean_spools(directories, assume_dead=assume_dead)
     _report(runs, as_json=as_json)
-    undone = {"waiting", "failed", "unknown"} if discard else {"waiting", "failed"}
+    undone = {"waiting", "failed", "running", "unknown"} if discard else {"waiting", "failed"}
     if not only_list and any(run.status in undone for run in runs):
         sys.exit(NOT_DONE)
 

@@ -35,6 +35,8 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
         name, sign, text = each.partition("=")
         if not sign:
             raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; use --remove to remove one")
+        if name in remove:
+            raise click.UsageError(f"the tag {printable(name)!r} is both set and removed; nothing was changed")
         given[name] = text
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_ref(metadata, ref)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import shutil
 import subprocess
+from functools import partial
 
 import pytest
 
@@ -199,29 +200,47 @@ async def test_users_and_roles_come_along_and_the_missing_passwords_are_named(tm
     await add_accounts(etcd)
     await etcdctl("--endpoints", etcd, "--user", "root:secret", "snapshot", "save", tmp_path / "etcd.db")
     assert "nothing was changed" in (await synod_migrate(synod, "etcd", etcd, status=1)).stderr
-    planned = await synod_migrate(synod, "etcd", etcd, "--user", "root:secret", "--dry-run")
+    planned = await synod_migrate(synod, "etcd", etcd, "--user", "root:secret", "--dry-run", "--allow-anonymous")
     assert "for: ann, bot, root" in planned.stderr  # a running etcd does not say who has none
     async with connect_async(synod) as store:
         assert not (await store.auth.describe()).users
-        done = await synod_migrate(synod, "etcd", tmp_path / "etcd.db", "--json")
+        done = await synod_migrate(synod, "etcd", tmp_path / "etcd.db", "--json", "--allow-anonymous")
         assert json.loads(done.stdout)["passwords_to_set"] == ["ann", "root"]
-        assert "synod auth enable" in done.stderr
         await assert_accounts(store)
+
+
+async def test_protected_keys_are_copied_only_into_a_protected_store(tmp_path, etcd, synod, monkeypatch):
+    await add_accounts(etcd)
+    await etcdctl("--endpoints", etcd, "--user", "root:secret", "snapshot", "save", tmp_path / "etcd.db")
+    for source in ([tmp_path / "etcd.db"], [etcd, "--user", "root:secret", "--skip-users"]):
+        assert "synod auth enable" in (await synod_migrate(synod, "etcd", *source, status=1)).stderr
+    assert await dump(synod) == (1, [])
+    async with connect_async(synod) as store:
+        await store.auth.add_user("root", "another password")
+        await store.auth.grant_role("root", "root")
+        await store.auth.enable()
+    monkeypatch.setenv("SYNOD_USER", "root")
+    monkeypatch.setenv("SYNOD_PASSWORD", "another password")
+    assert "for: ann, bot\n" in (await synod_migrate(synod, "etcd", etcd, "--user", "root:secret")).stderr
+    async with new_etcd(tmp_path / "open") as open_etcd:
+        assert "etcdctl auth enable" in (await synod_migrate(synod, "etcd", open_etcd, "--back", status=1)).stderr
+        assert await dump(open_etcd) == (1, [])
 
 
 async def test_partly_copied_accounts_are_completed_and_different_ones_stop_the_migration(etcd, synod):
     await add_accounts(etcd)
     source = Etcd([etcd], user="root:secret")
+    copy = partial(migrate, source, allow_anonymous=True)
     async with connect_async(synod) as store:
         try:
             await store.auth.add_role("ann")
             await store.auth.grant_permission("ann", "read", "other")
             with pytest.raises(MigrationError, match="the role 'ann' exists here"):
-                await migrate(source, Synod(store), lambda *_: None)
-            assert (await migrate(source, Synod(store), lambda *_: None, dry_run=True, skip_users=True)).keys == 1
+                await copy(Synod(store), lambda *_: None)
+            assert (await copy(Synod(store), lambda *_: None, dry_run=True, skip_users=True)).keys == 1
             assert (await dump(synod), (await store.auth.describe()).users) == ((1, []), ())
             await store.auth.revoke_permission("ann", "other")
-            await migrate(source, Synod(store), lambda *_: None)
+            await copy(Synod(store), lambda *_: None)
         finally:
             await source.close()
         await assert_accounts(store)
@@ -330,7 +349,9 @@ async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path,
     for flags in (("--cacert", other, *client), ("--cacert", tls.authority)):
         assert "nothing was changed" in (await synod_migrate(synod, "etcd", address, *flags, status=1)).stderr
     flags = ("--cacert", tls.authority, *client)
-    assert "1 key and 0 leases" in (await synod_migrate(synod, "etcd", f"https://{address}", *flags)).stdout
+    assert "--allow-anonymous" in (await synod_migrate(synod, "etcd", address, *flags, status=1)).stderr
+    copied = await synod_migrate(synod, "etcd", f"https://{address}", *flags, "--allow-anonymous")
+    assert "1 key and 0 leases" in copied.stdout
     await put(synod, b"b", b"back")
     await synod_migrate(synod, "etcd", f"https://{address}", "--back", *flags)
     assert await etcdctl("--endpoints", f"https://{address}", *flags, "get", "b") == b"b\nback\n"

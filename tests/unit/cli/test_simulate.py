@@ -89,8 +89,8 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
         ("--option batch_max=7", 2, "--option batch_max differs from the plan"),
         ("--replay 4", 2, "--replay 4 differs from the plan"),
         ("--replay 3 --option batch_max=5", 0, ""),
-        ("--faults crashes", 0, "--faults has no effect"),
-        ("--operations 9", 0, "--operations has no effect"),
+        ("--faults crashes", 2, "--faults has no effect"),
+        ("--operations 9", 2, "--operations has no effect"),
     ],
 )
 def test_a_plan_overrides_no_argument_silently(synod, tmp_path, arguments, status, message):
@@ -306,9 +306,9 @@ def test_the_replay_command_names_the_file_of_the_plan(synod, monkeypatch, tmp_p
 
 
 @pytest.mark.parametrize(("option", "value"), [("--seeds", "0:9"), ("--jobs", "2")])
-def test_a_single_run_warns_of_the_options_of_a_sweep(synod, option, value):
+def test_a_single_run_refuses_the_options_of_a_sweep(synod, option, value):
     result = synod("--protocol", "null", "--replicas", "1", "--operations", "5", "--replay", "1", option, value)
-    assert (result.exit_code, f"{option} has no effect" in result.stderr) == (0, True)
+    assert (result.exit_code, f"{option} has no effect" in result.stderr) == (2, True)
 
 
 def test_no_rate_is_printed_if_every_seed_fails(synod, monkeypatch):

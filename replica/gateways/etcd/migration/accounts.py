@@ -14,7 +14,7 @@ from replica.kv import operations as kv
 from replica.kv.auth.records import ROOT, AuthRecords, Permission, Role
 from replica.wire.etcd import auth_pb2
 
-from .model import Accounts, Problems, Report
+from .model import Accounts, MigrationError, Problems, Report
 from .synod import Synod
 
 
@@ -34,6 +34,11 @@ def to_role(name: str, messages: Iterable[auth_pb2.Permission]) -> Role:
 
 async def copy_accounts(target: Synod, report: Report, *, dry_run: bool) -> None:
     """Check and write the report's accounts, and note the outcome in it. Raises `MigrationError`."""
+    if report.accounts.problem:
+        raise MigrationError(
+            f"nothing was changed, because the users and roles cannot be listed: {report.accounts.problem}. "
+            "Give the credentials of root, or use --skip-users"
+        )
     source = report.accounts.records
     if not (source.users or source.roles):
         return
@@ -49,8 +54,6 @@ async def copy_accounts(target: Synod, report: Report, *, dry_run: bool) -> None
             await target.change_auth(operation)
     report.accounts_copied = True
     report.passwords_to_set = _without_password(report.accounts, existing)
-    if source.enabled and not existing.enabled:
-        report.warnings.append("etcd required authentication, and this store does not until `synod auth enable`")
 
 
 def _missing(source: AuthRecords, existing: AuthRecords) -> Iterator[kv.AuthOperation]:

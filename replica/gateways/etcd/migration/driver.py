@@ -34,6 +34,7 @@ async def migrate(
     gap: int = REVISION_GAP,
     dry_run: bool = False,
     skip_users: bool = False,
+    allow_anonymous: bool = False,
 ) -> Report:
     """Copy all keys and leases into an empty target, or resume an interrupted copy.
 
@@ -41,6 +42,7 @@ async def migrate(
         gap: revisions that a Synod target skips. With 0, a watch that had reached the source's revision continues.
         dry_run: stop after the checks.
         skip_users: leave out the users and roles, which only a Synod target with a total order receives.
+        allow_anonymous: copy a source that requires authentication into a target that does not.
 
     Raises:
         MigrationError: its message says what state the target is in.
@@ -52,6 +54,8 @@ async def migrate(
         with closing(Stage()) as stage:
             await _load(source, stage, resumed_revision)
             await source.verify(stage)
+            if not allow_anonymous:
+                await _require_protection(source, target)
             warnings = _complete_leases(stage)
             report = Report(
                 keys=stage.count(),
@@ -97,6 +101,17 @@ async def _load(source: Source, stage: Stage, resumed_revision: int) -> None:
                 f"source: {error}\nNothing was changed. To start again, run {importer.ABANDON}"
             ) from None
         raise MigrationError(f"{error}; nothing was changed") from None
+
+
+async def _require_protection(source: Source, target: Synod | Etcd) -> None:
+    """Refuse a target that is open if the source is not. Passwords are not copied, so the copy cannot close it."""
+    if await source.is_protected() and not await target.is_protected():
+        command = "synod" if isinstance(target, Synod) else "etcdctl"
+        raise MigrationError(
+            "nothing was changed, because the source requires authentication and the target does not, so every client "
+            f"could read the copy. Add the user root there, run `{command} auth enable`, and repeat this as root. For "
+            "a copy that is open on purpose, pass --allow-anonymous"
+        )
 
 
 def _complete_leases(stage: Stage) -> list[str]:

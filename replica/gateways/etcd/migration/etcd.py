@@ -171,6 +171,10 @@ class Etcd:
         role = await self._call("Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
         return to_role(name, role.perm)
 
+    async def is_protected(self) -> bool:
+        """Return True if this client needs a password or presents a certificate."""
+        return bool(self._tls and self._tls.certificate) or await self._requires_authentication()
+
     async def _requires_authentication(self) -> bool:
         try:
             return bool((await self._call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled)

@@ -122,6 +122,10 @@ class Snapshot:
         )
         return Accounts.of(records, tuple(name for name, user in users.items() if not user.password))
 
+    async def is_protected(self) -> bool:
+        """Return True if authentication was enabled. A file does not say whether clients needed certificates."""
+        return (await self.accounts()).records.enabled
+
     async def current_revision(self) -> int:
         """Return the revision of the file."""
         return self._revision

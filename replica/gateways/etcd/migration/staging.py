@@ -123,6 +123,9 @@ class Source(Protocol):
     async def verify(self, stage: Stage) -> None:
         """Compare the staged keys with the source, by a route that `load` does not use."""
 
+    async def is_protected(self) -> bool:
+        """Return True if anonymous clients cannot read it."""
+
     async def accounts(self) -> Accounts:
         """Return the source's users and roles."""
 

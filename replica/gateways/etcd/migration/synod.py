@@ -100,6 +100,10 @@ class Synod:
         except PermissionDenied as error:
             return Accounts(problem=error.reason)
 
+    async def is_protected(self) -> bool:
+        """Return True if the store requires authentication, or this client presents a certificate."""
+        return bool(self._store.options.tls_certificate) or (await self._store.auth.whoami()).required
+
     async def auth_records(self) -> AuthRecords:
         """Return the users and roles, without password hashes."""
         return await self._store.auth.describe()

@@ -189,7 +189,7 @@ async def test_a_release_while_a_member_is_down_keeps_the_level_and_says_what_to
     assert (await command(stepped, "hold"))[0] == 0
     await stepped.stop(2)
     status, output = await command(stepped, "release")
-    assert (status, "no answer from replica 2" in output, "repeat" in output) == (0, True, True)
+    assert (status, "no answer from replica 2" in output, "repeat" in output) == (1, True, True)
     await rounds(stepped)
     assert (levels(stepped), locked_out(stepped)) == ({2}, [])
 

@@ -186,9 +186,6 @@ def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tm
 @pytest.mark.parametrize(
     ("command", "warning"),
     [
-        ("run --arrivals constant", "--arrivals has no effect without --rate"),
-        ("run --no-batching --batch-max 8", "--batch-max has no effect with --no-batching"),
-        ("run --saturate --in-flight 8", "--saturate chooses the loads, and ignores the values of --in-flight"),
         ("run --saturate --rate 5000", "--saturate chooses the loads, and ignores the values of --rate"),
         ("run --target gateway --protocol raft", "--protocol does not apply to the target gateway"),
         ("suite s.toml --protocol raft", "--protocol runs real processes"),
@@ -204,12 +201,17 @@ def test_an_option_that_another_setting_overrides_gets_a_warning(monkeypatch, tm
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(cli, "execute", lambda *_, **__: 0)
     (tmp_path / "s.toml").write_text("""
-        targets = [{ target = "simulated", protocol = "raft", cluster = { leader = "virginia" } }]
-        experiments = [{ name = "e", sweep = { axis = "load.seconds", values = [1.0] } }]
+        targets = [
+            { target = "simulated", protocol = "raft", cluster = { leader = "virginia" } },
+            { target = "simulated", protocol = "multipaxos" },
+        ]
+        experiments = [{ name = "e", sweep = { axis = "load.seconds", values = [1.0] } }, { name = "f" }]
     """)
     result = CliRunner().invoke(cli.bench, command)
     assert result.exit_code == 0
     assert result.stderr.startswith(f"warning: {warning}") if warning else not result.stderr
+    if "overridden" in warning:
+        assert CliRunner().invoke(cli.bench, f"{command} --only e --protocol raft --target simulated").exit_code == 2
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def test_a_renewal_keeps_each_replicas_hosts(tmp_path, names):
     before = {path: path.read_bytes() for path in tmp_path.glob("*.pem")}
     synod(f"certs . --renew {names}")
     assert [path.name for path in before if path.read_bytes() == before[path]] == ["authority.pem"]
-    assert "lacks new" in synod("certs . --replica 2 --host new")
+    assert "lacks new" in synod("certs . --replica 2 --host new", 1)
     synod("certs . --replica 2 --host new --renew")
     hosts_of = CertificateAuthority(tmp_path).hosts_of
     assert (hosts_of(1), hosts_of(2)) == (["one.example.org", "::1"], ["10.0.0.2", "new"])
@@ -55,12 +55,15 @@ def test_a_renewal_without_the_key_of_the_ca_does_not_replace_the_ca():
     assert "authority.key is missing" in synod("certs . --renew --replicas 2", 1)
 
 
-def test_a_renewal_of_nothing_warns_and_succeeds_because_a_script_may_issue_afterwards():
-    first, second = synod("certs new --renew"), synod("certs new --renew")
-    assert "Warning: new had no CA" in first
-    assert all("Warning: nothing was renewed in new" in output for output in (first, second))
-    synod("certs new --replica 1")
-    assert "Warning" not in synod("certs new --renew")
+def test_a_renewal_of_nothing_fails_and_creates_no_ca():
+    assert "no certificate to renew" in synod("certs new --renew", 1)
+    assert not Path("new").exists()
+
+
+def test_a_server_that_keeps_its_certificate_without_a_new_host_is_a_failure():
+    for _ in range(2):
+        synod("certs . --server console --host One.example.org --host 0:0::1")
+    assert "console lacks two.example.org" in synod("certs . --server console --host two.example.org", 1)
 
 
 def test_a_renewal_warns_if_it_creates_a_ca():
@@ -75,9 +78,9 @@ def test_a_renewal_warns_of_a_name_that_had_no_certificate():
     ]
 
 
-def test_a_renewal_of_all_certificates_warns_of_those_that_it_skips():
+def test_a_renewal_of_all_certificates_fails_if_it_skips_one():
     Path("replica-2.key").unlink()
-    assert "Warning: replica-2.pem was not renewed" in synod("certs . --renew")
+    assert "replica-2.pem was not renewed" in synod("certs . --renew", 1)
 
 
 @pytest.mark.parametrize("name", ["replica-1.pem", "replica-2.key", "authority.pem", "tokens.toml"])
