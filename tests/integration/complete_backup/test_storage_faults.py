@@ -30,6 +30,8 @@ COMMANDS = {
     "backup": f"backup {BACKUPS} --all --keep 1",
     "prune": f"backup {BACKUPS} --prune --keep 1",
     "restore": f"restore {BACKUPS} --files",
+    "restore beside a newer file": f"restore {BACKUPS} --files",
+    "restore the keys": f"restore {BACKUPS} --endpoints file:restored",
     "gc": "md gc --grace 0",
 }
 FAULTS = ("404 once", "404", "403", "500", "silence")
@@ -105,8 +107,9 @@ class Scene:
         if command == "backup":
             train("new")
         self._live = {name: data for name, data in contents(self._bucket.blobs, "root/").items() if data != b"deleted"}
-        if command == "restore":  # one file is lost, and the other is newer than its copy
+        if "--files" in COMMANDS[command]:
             del self._bucket.blobs[next(name for name, data in self._live.items() if data == b"kept")]
+        if command == "restore beside a newer file":
             self._bucket.put(imported, b"rewritten")
             self._live[imported] = b"rewritten"
         self._blobs = dict(self._bucket.blobs)
@@ -119,6 +122,7 @@ class Scene:
             if file.is_file() and not Path("pristine", *file.parts[1:]).exists():
                 file.unlink()
         shutil.copytree("pristine", "store", dirs_exist_ok=True)
+        shutil.rmtree("restored", ignore_errors=True)
         self._bucket.blobs = dict(self._blobs)
         fault = Fault(self._server, kind, number)
         with self._monkeypatch.context() as patch:
@@ -134,14 +138,17 @@ class Scene:
         return fault.requests
 
     def _check(self, *, has_succeeded):
-        if self._command == "restore":
+        if self._command == "restore beside a newer file":
             assert not has_succeeded, "it does not report the newer file"
-            synod(COMMANDS["restore"], 1)
-        elif self._command == "gc":
-            assert not has_succeeded or contents(self._bucket.blobs, "root/") == self._live
-            synod(COMMANDS["gc"])
+            synod(COMMANDS[self._command], 1)
+        elif self._command.startswith("restore") and not has_succeeded:
+            synod(COMMANDS[self._command])
+        elif self._command == "gc" and has_succeeded:
             assert contents(self._bucket.blobs, "root/") == self._live
-        assert self._live.items() <= contents(self._bucket.blobs, "root/").items()
+        if self._command == "restore the keys":
+            synod("md show synod.run:kept --endpoints file:restored")
+        synod(COMMANDS["gc"])
+        assert contents(self._bucket.blobs, "root/") == self._live
         saved = saved_contents(BACKUPS)
         assert any({b"kept", IMPORTED} <= each for each in saved)
         if has_succeeded and self._command == "backup":
@@ -157,7 +164,7 @@ def test_each_kind_of_request_fails_in_one_way(server, monkeypatch, command):
         scene.run(fault, number)
 
 
-@pytest.mark.parametrize("command", ["prune", "restore", "gc"])
+@pytest.mark.parametrize("command", ["prune", "restore beside a newer file", "gc"])
 def test_one_404_is_never_taken_for_an_absence(server, monkeypatch, command):
     scene = Scene(server, monkeypatch, command)
     for number, request in enumerate(scene.run()):
@@ -172,6 +179,24 @@ def test_every_request_fails_in_every_way(server, monkeypatch, command, fault):
     scene = Scene(server, monkeypatch, command)
     for number in range(len(scene.run())):
         scene.run(fault, number)
+
+
+@pytest.mark.parametrize("options", ["", "--json"])
+@pytest.mark.parametrize("command", ["md delete synod.run:run --cascade", "md usage"])
+def test_a_command_that_cannot_list_files_fails(server, command, options):
+    train("run")
+    server.refuse = lambda _request: 403
+    synod(f"{command} {options}", 1)
+    Fault(server)
+    synod(COMMANDS["gc"])
+    assert (b"run" in contents(server.service.blobs, "root/").values()) == (command == "md usage")
+
+
+def test_a_list_with_a_damaged_snapshot_fails(server):
+    train("run")
+    synod(f"backup {BACKUPS} --all")
+    server.service.put(next(name for name in server.service.blobs if "/snapshots/" in name), b"junk")
+    assert "1 snapshot cannot be read" in synod(f"restore {BACKUPS} --list", 1).stderr
 
 
 def test_nothing_is_pruned_unless_a_snapshot_is_listed(server):

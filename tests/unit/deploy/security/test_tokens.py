@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.commands.security import token
+from deploy.drivers.base import free_ports
 from replica.node.clients.access import AccessDenied, TokenFileError, Tokens
 
 
@@ -110,3 +111,12 @@ def test_a_rotation_names_the_expiry_that_it_keeps_and_is_refused_if_that_has_pa
 
     secret = CliRunner().invoke(token, [*rotate, "--expires", "1h"]).stdout.strip()
     assert Tokens(str(file)).grant_of((("authorization", f"Bearer {secret}"),)).name == "job"
+
+
+def test_a_revocation_that_misses_the_cluster_changes_the_file_and_fails(tmp_path, monkeypatch):
+    file = tmp_path / "tokens.toml"
+    make(file, "kept")
+    make(file, "job")
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"127.0.0.1:{free_ports(1)[0]}")
+    result = CliRunner().invoke(token, [str(file), "--name", "job", "--revoke", "--timeout", "0.1"])
+    assert (result.exit_code, "not revoked in the cluster" in result.stderr, names(file)) == (1, True, ["kept"])

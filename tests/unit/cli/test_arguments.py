@@ -1,11 +1,13 @@
-"""A command refuses an option that it would ignore, before it contacts a store or writes anything."""
+"""A command refuses an option that it would ignore before it writes anything, and exits with 0 only after success."""
 
 import shlex
 
 import pytest
 from click.testing import CliRunner
 
+import synod
 from deploy import Cluster
+from deploy.drivers.base import free_ports
 from synod.cli import main
 
 STORE = "--endpoints memory:"
@@ -67,3 +69,20 @@ def test_it_is_a_usage_error_that_names_the_option(command, option, tmp_path, mo
     assert result.exit_code == 2, result.output
     assert option.split()[0].removeprefix("--no") in result.stderr.splitlines()[-1]
     assert set(tmp_path.rglob("*")) == before
+
+
+def test_top_fails_if_no_replica_answers():
+    result = CliRunner().invoke(main, f"top --count 1 --timeout 0.1 --endpoints 127.0.0.1:{free_ports(1)[0]}")
+    assert (result.exit_code, "no replica answers" in result.stderr) == (5, True)
+
+
+def test_a_tag_is_not_both_set_and_removed():
+    result = CliRunner().invoke(main, f"md tag 1 note=new --remove note {STORE}")
+    assert (result.exit_code, "both set and removed" in result.stderr) == (2, True)
+
+
+def test_the_spool_of_a_live_run_is_not_reported_as_discarded(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "spool"))
+    with synod.start_run("live", offline=True):
+        result = CliRunner().invoke(main, ["md", "sync", "--discard", str(tmp_path / "spool")])
+    assert (result.exit_code, "running" in result.stdout) == (5, True)
