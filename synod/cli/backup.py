@@ -16,7 +16,7 @@ from replica.files.scratch_files import remove_abandoned, scratch_file
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from synod.cli.arguments import reject_options
-from synod.cli.complete_backup import back_up_all, is_out_of_space, prune_all, scrub_option
+from synod.cli.complete_backup import advise_on_outage, back_up_all, is_out_of_space, prune_all, scrub_option
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from synod.cli.local_store import require_local_store
@@ -217,22 +217,16 @@ def _write(
 
         return back_up_directory(destination, data)
     from replica.backup.online import take_backup
-    from replica.client import PermissionDenied, Unavailable
+    from replica.client import PermissionDenied
 
     require_local_store(connection["endpoints"])
-    with open_store(**connection) as store:
+    with open_store(**connection) as store, advise_on_outage():
         try:
             return take_backup(destination, store, revision=revision, quorum=quorum, record=record, base=base)
         except PermissionDenied:
             raise PermissionDenied(
                 "a backup reads all keys, and this user or token may not; `synod md backup` saves one team's store"
             ) from None
-        except Unavailable as error:
-            error.advice = (
-                "no backup was made. To save what the surviving replicas have, which may lack acknowledged writes, "
-                "pass --no-quorum; for the local store, pass --endpoints local:"
-            )
-            raise
 
 
 def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, err: bool) -> None:

@@ -42,6 +42,21 @@ def is_repository(source: str) -> bool:
     return "://" in source or Path(source).is_dir()
 
 
+@contextmanager
+def advise_on_outage() -> Iterator[None]:
+    """Name the alternatives if a backup finds its cluster down."""
+    from replica.client import Unavailable
+
+    try:
+        yield
+    except Unavailable as error:
+        error.advice = (
+            "no backup was made. To save what the surviving replicas have, which may lack acknowledged writes, "
+            "pass --no-quorum; for the local store, pass --endpoints local:"
+        )
+        raise
+
+
 def back_up_all(
     destination: str,
     write_keys: Callable[..., BackupSummary],
@@ -82,7 +97,8 @@ def back_up_all(
                 scrub_bytes=SCRUB_BYTES if scrub_mib is None else scrub_mib << 20,
             )
 
-        report = _run_backup(new_backup, partial(write_keys, record=False), store, backups, keep)
+        with advise_on_outage():
+            report = _run_backup(new_backup, partial(write_keys, record=False), store, backups, keep)
         if store is not None and not (report.problems or report.possibly_behind):
             record_backup(store)
         if store is not None:

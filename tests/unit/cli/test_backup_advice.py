@@ -3,6 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
+from deploy.drivers.base import free_ports
 from synod.cli import main
 
 
@@ -40,3 +41,10 @@ def test_a_second_backup_to_one_file_points_to_rotation(tmp_path):
     result = CliRunner().invoke(main, command)
     assert result.exit_code == 1
     assert "--keep N" in result.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--all",)])
+def test_a_backup_that_finds_no_cluster_says_how_to_save_the_local_store(tmp_path, options):
+    down = ["--endpoints", f"127.0.0.1:{free_ports(1)[0]}", "--timeout", "0.1"]
+    result = CliRunner().invoke(main, ["backup", str(tmp_path / "saved"), *options, *down])
+    assert (result.exit_code, "--endpoints local:" in result.stderr) == (5, True)
