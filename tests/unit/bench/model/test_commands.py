@@ -47,8 +47,8 @@ def test_predict_prints_a_table_or_json(calibrated):
 def test_predict_names_the_link_properties_that_it_ignores(calibrated, tmp_path, flags, links, ignored):
     topology = tmp_path / "net.toml"
     topology.write_text(f'[regions]\nnames = ["a", "b"]\n[round_trip_ms]\n"a.b" = 10\n{links}')
-    arguments = ("predict", "--protocol", "multipaxos", "--calibration", calibrated, "--topology", str(topology))
-    result = run(model, *arguments, *flags)
+    constants = () if "--study" in flags else ("--calibration", calibrated)
+    result = run(model, "predict", "--protocol", "multipaxos", "--topology", str(topology), *constants, *flags)
     assert result.exit_code == 0, result.output
     assert f"ignores the topology's {ignored}," in result.stderr if ignored else not result.stderr
     assert "ignores" not in result.stdout
