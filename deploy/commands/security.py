@@ -6,7 +6,7 @@ import datetime as dt
 import secrets
 import time
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -66,7 +66,7 @@ def certs(
     """
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     renew_all = renew and not (wanted or clients or servers)
-    existing, problems = {path.stem for path in folder.glob("*.pem")}, []
+    existing = {path.stem for path in folder.glob("*.pem")}
     if not (wanted or servers or renew_all):
         reject_options("needs --replica, --replicas or --server", "hosts")
     if renew_all and not existing - {AUTHORITY}:
@@ -82,10 +82,7 @@ def certs(
         for replica, kept in known.items():
             issued.append(authority.replica(replica, kept + added or LOOPBACK, renew=renew))
         issued += [authority.client(each, renew=renew, hosts=added or LOOPBACK) for each in servers]
-        for files in issued:
-            name = files.certificate.stem
-            if missing := [host for host in added if host not in authority.alternative_names(name)]:
-                problems.append(f"{name} lacks {', '.join(missing)}; --renew adds hosts")
+        problems = list(_find_missing_hosts(authority, [files.certificate.stem for files in issued], added))
         issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
@@ -103,6 +100,13 @@ def certs(
         click.echo(printable(f"{files.certificate.stem}: {files.certificate} {files.key}"))
     if problems:
         raise click.ClickException(". ".join(problems))
+
+
+def _find_missing_hosts(authority: CertificateAuthority, names: list[str], hosts: list[str]) -> Iterator[str]:
+    """Describe each certificate that was kept, although it lacks one of the hosts."""
+    for name in names:
+        if missing := [host for host in hosts if host not in authority.alternative_names(name)]:
+            yield f"{name} lacks {', '.join(missing)}; --renew adds hosts"
 
 
 def _warn_of_first_issues(folder: Path, existing: set[str], issued: list[str]) -> None:
@@ -174,8 +178,6 @@ def token(
     if adding or rotate:
         fields = {"sha256": hash_token(secret), **fields}
     _check_fields(fields, adding=adding, update=update, revoke=revoke)
-    if file is not None and not (revoke or rotate):
-        reject_options("has no effect on FILE: for a token of the cluster, leave out FILE", "endpoints")
     name = _utf8(name, "--name")
     keeps_expiry, note, problem = rotate and expires is None, "", ""
     if file is None:
@@ -193,6 +195,8 @@ def token(
             note = _check_kept_expiry(_read_tokens(file), name)
         if revoke or rotate:
             problem = _revoke_in_cluster(file, name, connection, rotating=rotate, as_json=as_json)
+        else:
+            reject_options("has no effect on FILE: for a token of the cluster, leave out FILE", "endpoints")
         _change_file(file, name, None if revoke else fields, adding=adding)
     if "sha256" in fields:
         click.echo(json_text({"token": secret}) if as_json else secret)
