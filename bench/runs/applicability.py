@@ -69,6 +69,12 @@ def reject_overridden(suite: Suite, given: Collection[str]) -> None:
         raise SuiteError("--batch-max has no effect with --no-batching")
     if "saturate" in given and "in_flight" in given and "rate" not in given:
         raise SuiteError("--saturate chooses the loads, so --in-flight has no effect")
+    if "seconds" in given and all(map(_is_trace, suite.experiments)):
+        raise SuiteError("--seconds has no effect on a trace, which is replayed whole")
+    if "protocols" in given and any(entry.target == "gateway" for entry in suite.targets):
+        raise SuiteError(
+            "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"
+        )
     runs = [(each, entry) for each in suite.experiments for entry in targets_of(each, suite.targets)]
     for name in sorted(given):
         reasons = [next(_overridden_options(experiment, [entry], [name]), "") for experiment, entry in runs]
@@ -80,17 +86,19 @@ def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[Tar
     """Yield a warning for each parameter on the command line that has only a part of its effect."""
     if "saturate" in given and "rate" in given:  # it still selects the open loop
         yield "--saturate chooses the loads, and ignores the values of --rate"
-    if "protocols" in given:
-        if any(entry.target == "gateway" for entry in suite.targets):
-            yield "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"
-        if "targets" not in given and {entry.target for entry in declared} & {"synod", "simulated"} == {"simulated"}:
-            yield "--protocol runs real processes, although the suite's targets are simulated: add --target simulated"
+    is_simulated = {entry.target for entry in declared} & {"synod", "simulated"} == {"simulated"}
+    if "protocols" in given and "targets" not in given and is_simulated:
+        yield "--protocol runs real processes, although the suite's targets are simulated: add --target simulated"
     for experiment in suite.experiments:
         # Planning warns of any other duration, but cannot tell the default from an option with that value.
         has_default_seconds = "seconds" in given and experiment.load.seconds == Load().seconds
-        if has_default_seconds and load_workload(experiment.workload, experiment.changes).replayed is not None:
+        if has_default_seconds and _is_trace(experiment):
             yield "--seconds has no effect on a trace, which is replayed whole"
         yield from _overridden_options(experiment, targets_of(experiment, suite.targets), given)
+
+
+def _is_trace(experiment: Experiment) -> bool:
+    return load_workload(experiment.workload, experiment.changes).replayed is not None
 
 
 def _overridden_options(

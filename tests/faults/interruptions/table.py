@@ -79,7 +79,6 @@ ROWS = [
     of_metadata("md tag net@1 a=1 b=2"),
     of_metadata("md freeze on"),
     of_metadata("md protect-alias best"),
-    of_metadata("md protect-alias best"),
     of_metadata("md protect-alias production --lift", scenes.protected),
     of_metadata("md protect-stage Staging", scenes.protected),
     of_metadata("md alias net@production net@1", scenes.protected),
@@ -112,8 +111,9 @@ REASONS = {
         advise, auth status, auth tokens, auth whoami, bench compare, bench list, check, cluster logs, cluster network,
         cluster status, data diff, data evaluate, data impact, data profile, get, inspect, lease list, lease ttl,
         md attempts, md audit, md check, md find, md history, md lineage, md logs, md ls, md metrics, md promotions,
-        md runs, md show, md types, md usage, md versions, member list, model disagreements, model predict, range,
-        role list, simulate, status, team list, team usage, top, user list, user restrictions, verify, version, watch
+        md protect, md runs, md show, md types, md usage, md versions, member list, model disagreements, model predict,
+        range, role list, simulate, status, team list, team usage, top, user list, user restrictions, verify, version,
+        watch
     """,
     "It makes one transaction or one call, which takes effect whole or not at all.": """
         add, auth create-token, auth disable, auth enable, auth login, auth logout, auth passwd, auth revoke-token,

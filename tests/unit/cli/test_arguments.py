@@ -26,6 +26,7 @@ STORE = "--endpoints memory:"
         ("bench run", "--arrivals constant"),
         ("bench run --no-batching", "--batch-max 8"),
         ("bench run --saturate", "--in-flight 8"),
+        ("bench run --target gateway", "--protocol raft"),
         ("bench study --real", "--costs file"),
         ("certs new --client app", "--host db.example.org"),
         ("cluster up --folder new --base-port 0", "--image mine"),

@@ -187,7 +187,6 @@ def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tm
     ("command", "warning"),
     [
         ("run --saturate --rate 5000", "--saturate chooses the loads, and ignores the values of --rate"),
-        ("run --target gateway --protocol raft", "--protocol does not apply to the target gateway"),
         ("suite s.toml --protocol raft", "--protocol runs real processes"),
         ("suite s.toml --leader ohio", "--leader is overridden in experiment e by a target's cluster.leader"),
         ("suite s.toml --seconds 2", "--seconds is overridden in experiment e by its sweep"),
