@@ -123,6 +123,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
     """And against the vocabulary of operations, which is part of it, how text is read and shown, and extras."""
     allowed = (
         "synod.metadata",
+        "synod.filestore",
         "replica.client",
         "replica.kv.operations",
         "replica.text.output",
@@ -142,17 +143,28 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "synod.datasets.interfaces",  # only names and protocols
     )
     for path in sorted((ROOT / "synod/metadata").rglob("*.py")):
-        # These use the package that reads and writes data; the port of the local store names the client's frames.
-        with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
-        with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
-        with_files |= {"traces.py", "artifact_root.py", "file_copies.py", "manifests.py", "file_tree.py"}
-        with_files |= {"tree_downloads.py", "logs.py", "pinned_files.py", "pinned_copies.py", "version_copier.py"}
-        with_files |= {"copy_jobs.py", "protected_aliases.py", "file_access.py"}
-        door = (
-            ("synod.datasets.content",)
-            if path.name in with_files or path.parent.name in {"backup", "traces", "to_mlflow"}
-            else ()
-        )
+        # These publish or open data sets; the port of the local store names the client's frames.
+        with_data = [
+            "assets/contents.py",
+            "assets/pinned_files.py",
+            "assets/stored_files.py",
+            "maintenance/file_check.py",
+            "maintenance/relocation.py",
+            "maintenance/teams/files.py",
+            "mlflow/exporter/logged_models.py",
+            "mlflow/exporter/target.py",
+            "storage/artifact_root.py",
+            "storage/file_storage.py",
+            "store.py",
+            "sync.py",
+            "tracking/artifacts/file_copies.py",
+            "tracking/artifacts/files.py",
+            "tracking/artifacts/tree_downloads.py",
+            "tracking/capture/logs.py",
+            "transfer/backup/placement.py",
+            "uploads/manifests.py",
+        ]
+        door = ("synod.datasets.content",) if any(map(path.match, with_data)) else ()
         door += ("synod.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}

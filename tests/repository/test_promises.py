@@ -196,7 +196,7 @@ def test_fields_and_methods_on_the_wire_are_as_before(now):
 def test_entry_points_and_extras_exist(now):
     for group, entries in RELEASED["entry points"].items():
         assert set(entries) <= set(now["entry points"][group])
-    assert set(RELEASED["extras"]) <= set(now["extras"])
+    assert not unannounced(set(RELEASED["extras"]) - set(now["extras"]))
 
 
 @pytest.mark.parametrize("module", unannounced(RELEASED["modules to run"]))

@@ -15,6 +15,7 @@ OTHER_SYNTAXES = {
     "bench/shaping.py": "REGION@ADDRESS",
     "replica/backup/online.py": "PASSWORD@HOST",
     "replica/gateways/etcd/administration.py": "PASSWORD@HOST",
+    "synod/filestore/http_proxy.py": "PASSWORD@HOST",
     "synod/cli/arguments.py": "PASSWORD@HOST",
     "synod/cli/md/mlflow_export.py": "PASSWORD@HOST",
     "replica/node/config/loading.py": "ADDRESS@REGION",

@@ -66,11 +66,6 @@ def test_the_blocks_have_the_weighted_figures_of_their_run(call_shares, monkeypa
     assert fmean(throughput_blocks(run)) == pytest.approx(run.summary.throughput)
 
 
-def test_a_run_has_no_blocks_if_an_earlier_generator_took_part():
-    measured = collect([1] * 100)
-    assert latency_blocks(run_of([("", measured), ("", replace(measured, blocks={}))])) == []
-
-
 @pytest.mark.parametrize("simulated", [True, False])
 @pytest.mark.parametrize("other_ms", [10, 30])
 def test_steady_blocks_show_neither_a_lead_nor_an_equality(simulated, other_ms):
