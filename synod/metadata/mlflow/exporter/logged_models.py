@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from mlflow import entities
 
-from synod.datasets.content import NoData
+from synod.filestore.errors import NoData
 from synod.metadata.mlflow.api.entities import Metric
 from synod.metadata.mlflow.api.models.mapping import VERSIONS_TAG, to_logged_info
 from synod.metadata.mlflow.exporter.experiments import ExperimentCopier

@@ -13,7 +13,7 @@ from mlflow.entities import ViewType
 from mlflow.exceptions import MlflowException
 from requests import HTTPError
 
-from synod.datasets.content import ContentError
+from synod.filestore.errors import ContentError
 from synod.metadata.mlflow.api.entities import Pair
 from synod.metadata.mlflow.exporter import retries
 from synod.metadata.mlflow.exporter.imports import ImportedFields

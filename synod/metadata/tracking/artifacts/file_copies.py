@@ -40,7 +40,7 @@ class FileCopies:
 
     def add(self, record: LoggedFile, source: Path) -> tuple[LoggedFile, int]:
         """Copy a file or directory. Return the record that points at the copy, and its size. Raises `UploadFailed`."""
-        from synod.datasets.content import ContentError
+        from synod.filestore.errors import ContentError
 
         directory = self._directory(record)
         copy = directory / (source.name if source.is_file() else "files")
@@ -91,7 +91,7 @@ class FileCopies:
 
 def _copy_all(source: Path, copy: Path) -> int:
     """Copy a file or directory durably, and return its size. Digests are left to the upload."""
-    from synod.datasets.content import Changed
+    from synod.filestore.errors import Changed
     from synod.filestore.file_store import FSYNC_FILES_MAX, set_executable
     from synod.filestore.listing import Listing, check_name, list_files
     from synod.filestore.sources import Source

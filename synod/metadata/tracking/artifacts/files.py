@@ -49,7 +49,7 @@ class StorageUnreachable(UploadFailed):
 
 def validate_artifact_name(name: object) -> str:
     """Check that a name is a relative path within its directory. Raises `InvalidValue`."""
-    from synod.datasets.content import ContentError
+    from synod.filestore.errors import ContentError
     from synod.filestore.listing import check_name
 
     found = validate_name("the name of an artifact", name)
@@ -129,7 +129,7 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 
 def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
-    from synod.datasets.content import NoData
+    from synod.filestore.errors import NoData
     from synod.filestore.sources import Source
 
     try:

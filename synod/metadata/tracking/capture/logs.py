@@ -39,7 +39,7 @@ class LogReader:
         Raises:
             ContentError: a file is missing or unreachable.
         """
-        from synod.datasets.content import ContentError
+        from synod.filestore.errors import ContentError
 
         for _ in range(READ_ATTEMPTS - 1):
             run, revision, files = await self._list()
