@@ -452,3 +452,19 @@ async def test_enabling_authentication_ends_anonymous_streams_so_that_clients_lo
         anonymous = client.stream("", "Watch", pb.WatchRequest(create_request={"key": b"k", "start_revision": 1}))
         assert "user name is empty" in (await anonymous.next()).cancel_reason
         assert (await (await client.watch("root", key=b"k", start_revision=1)).next()).events
+
+
+@simulated
+async def test_a_failed_call_leaves_its_queue_although_its_upstream_has_just_dropped_the_connection():
+    cluster, healthy, node = await start()
+    async with cut_link(cluster, node):
+        await eventually(lambda: is_forwarding(node), "the replica forwards")
+        waiter = asyncio.create_task(Client(node)("", "Lock", name=b"held", lease=8))
+        await eventually(lambda: cluster.leader.state.history.latest(b"held/8"), "the call joins")
+        await asyncio.sleep(0.5)
+        waiter.cancel()
+        for end in faults.connections(node, [each.machine for each in cluster.members]):
+            end.peer.reset()  # the replica notices that only when it sends
+        await asyncio.sleep(1)
+    await eventually(lambda: not cluster.leader.state.history.latest(b"held/8"), "the call leaves")
+    assert (await healthy("", "Range", key=b"held/", range_end=b"held0")).count == 1

@@ -101,7 +101,9 @@ class ForwardingClient:
 
     async def abandon(self, peer: ReplicaId, method: Method, request: Message, position: Position) -> bool:
         """Have a member undo a failed call's write. Return False if it certainly will not."""
-        if not self._peers.reaches(peer):
+        # What ended the call may have broken this connection too, unnoticed. A request that fails on it may have had
+        # an effect, and so cannot be repeated, whereas a check can.
+        if not await self._upstreams.accepts_calls(peer):
             return False
         data = msgspec.msgpack.encode(
             FailedCall(f"{method.service}/{method.name}", request.SerializeToString(), position)

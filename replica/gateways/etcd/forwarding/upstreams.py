@@ -79,6 +79,11 @@ class Upstreams:
         """Wait until `current` was next updated, or forwarding has ended."""
         await self._checked.wait()
 
+    async def accepts_calls(self, peer: ReplicaId) -> bool:
+        """Check ``peer`` now, on the connection that the next call gets."""
+        _, readiness = await self._check(peer)
+        return readiness in {Readiness.SERVING, Readiness.ELECTING}
+
     def lost(self, peer: ReplicaId) -> None:
         """Send ``peer`` no further call before it has passed a check."""
         if peer == self.current:
