@@ -485,7 +485,7 @@ class TrainerRun:
             self._run, self._last_run = None, run
             # After a failure, a requeued job may have the run, and logging must not take it from that job.
             reopen, run._reopen = run._reopen, None
-            run.finish(error)
+            run._end(error)
             if run.is_owner:
                 self._follow(run)
             if error is None and not ((owner := _owner(run)) and owner.unfinished):

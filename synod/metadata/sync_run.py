@@ -213,8 +213,9 @@ class SyncRun:
         """End the run as leaving its block does; for a run that is used without ``with``.
 
         Args:
-            error: the exception that ends it, as ``FAILED`` or ``CANCELED``. Without one, it is ``COMPLETE``.
-                A number is an exit status: 0 completes the run, and any other fails it.
+            error: the exception that ends it, as ``FAILED`` or ``CANCELED``. By default that is the one being handled,
+                as in a ``finally`` block, unless it was raised before the run started. Without one, the run is
+                ``COMPLETE``. A number is an exit status: 0 always completes the run, and any other fails it.
 
         Examples:
             >>> run = synod.start_run()
@@ -222,7 +223,12 @@ class SyncRun:
             >>> synod.get_run(run).state
             'COMPLETE'
         """
-        error = as_exception(error)
+        if self._started._must_complete(error):
+            self.complete()
+        else:
+            self._end(as_exception(error, self._started._started_ns))
+
+    def _end(self, error: BaseException | None) -> None:
         self._started._stop_capture()
         if isinstance(role := self._started._role, Participant):
             if role.leave(error) and self._on_end is not None:
@@ -237,7 +243,7 @@ class SyncRun:
                 queue.wait()
             except BaseException as interruption:  # Ctrl-C, or the application's signal handler
                 queue.close()
-                self.finish(interruption)
+                self._end(interruption)
                 raise
         if (state := role.record_end(error)) is not None:
             self._upload_end(role, state)
@@ -265,7 +271,7 @@ class SyncRun:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.finish(error)
+        self._end(error)
 
     def __repr__(self) -> str:
         return NOT_STARTED if self._run is None else repr(self._run)

@@ -38,14 +38,14 @@ from synod.metadata.tracking.connections import CONNECTIONS
 from synod.metadata.tracking.file_stores import FILE_STORES
 from synod.metadata.tracking.links import announce
 from synod.metadata.tracking.manager import TTL_S
-from synod.metadata.tracking.processes.cells import CELLS
 from synod.metadata.tracking.processes.child_exit import at_child_exit
+from synod.metadata.tracking.processes.failures import UnknownOutcome
 from synod.metadata.tracking.processes.launch import detect_launch, validate_label
 from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
 from synod.metadata.tracking.processes.ranks import RANK_TAG
 from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
 from synod.metadata.tracking.processes.worker import Participant
-from synod.metadata.tracking.recorder import Recorder, validate_params
+from synod.metadata.tracking.recorder import validate_params
 from synod.metadata.tracking.run import Run, run_config
 from synod.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from synod.metadata.tracking.starter import RunSpec
@@ -324,32 +324,19 @@ def _external_id(parent: object) -> str:
     return (begin and begin.external_id) or ""
 
 
-def _is_current(recorder: Recorder) -> bool:
-    """Return True if the failure with which the process exits is that of a run."""
-    return not OPEN_RUNS.is_left_behind(recorder) and CELLS.is_current(recorder)
-
-
 def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
     """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
-        is_current = not run.is_owner or _is_current(run._started._owner.recorder)
-        completes = run.is_owner and not (run._started._owner.terminated or run._started._owner.unfinished)
-        if completes and not spec.config.disabled and LAST_STATEMENT.has_unknown_status:
-            logger.warning(
-                "run %s ends as COMPLETE, which is wrong if the exit status is not 0: Python 3.11 hides the status of "
-                "`sys.exit(main())`, `exit()` and `raise SystemExit`. To record it, write "
-                "`with synod.start_run() as run:`, or use Python 3.12 or later",
-                run.ref,
-            )
+        is_owner = run.is_owner and not spec.config.disabled
+        error = OPEN_RUNS.error_at_exit(run._started._owner.recorder) if is_owner else LAST_STATEMENT.error()
+        if isinstance(error, UnknownOutcome):
+            reason = run._started._owner.recorder.mask(str(error))
+            logger.warning("run %s ends as CANCELED, because its outcome is unknown: %s", run.ref, reason)
         try:
-            error_at_exit = LAST_STATEMENT.error() if is_current else None
-            task_error = OPEN_RUNS.task_error(run._started._owner.recorder) if run.is_owner else None
-            if completes and not (is_current or task_error) and CELLS.is_current(run._started._owner.recorder):
-                OPEN_RUNS.note_spared(run._started._owner.recorder, LAST_STATEMENT.error())
-            run.finish(task_error or error_at_exit)
-        except RunLost as error:
-            logger.warning("the end of run %s was not recorded: %s", run.ref, error.reason)
+            run._end(error)
+        except RunLost as lost:
+            logger.warning("the end of run %s was not recorded: %s", run.ref, lost.reason)
 
     def release() -> None:
         atexit.unregister(finish_at_exit)
@@ -363,9 +350,10 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
     registrations = ExitStack()
     run._start()
     if run.is_owner:
+        registrations.callback(at_child_exit(finish_at_exit))
+    if run.is_owner and not spec.config.disabled:
         OPEN_RUNS.add(recorder := run._started._owner.recorder)
         registrations.callback(OPEN_RUNS.remove, recorder)
-        registrations.callback(at_child_exit(finish_at_exit))
     LAST_STATEMENT.track()
     atexit.register(finish_at_exit)
     return run

@@ -33,7 +33,7 @@ class Guest(NamedTuple):
 
     def leave(self) -> None:
         """Upload what was logged, and free the connection. `run` stays usable."""
-        self.run.finish()
+        self.run._end(None)
         self.role.worker().release()
 
 

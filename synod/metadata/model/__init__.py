@@ -132,7 +132,7 @@ TRACEBACK_TAGS: Final = ("synod.traceback", *(f"synod.traceback.{number}" for nu
 """The traceback of a failed run's owner, and those of its other ranks, which share seven. A resume removes them."""
 
 LATER_FAILURE_TAG: Final = RESERVED + "later_failure"
-"""On a run that is complete only because its process had moved on to another: the error that ended that process."""
+"""From releases up to 0.11.0, on a run that they completed although its process had failed: that error."""
 
 LEASE_ENDED: Final = "its lease ended while it was running"
 """The stored error of an execution whose process died. It is part of the format: reclaiming compares it."""

@@ -50,6 +50,7 @@ from synod.metadata.tracking.artifacts.files import (
 from synod.metadata.tracking.artifacts.images import sole_element
 from synod.metadata.tracking.artifacts.media import MediaEncoder
 from synod.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
+from synod.metadata.tracking.default_steps import DefaultSteps
 from synod.metadata.tracking.saved_versions import SavedVersions
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
@@ -130,6 +131,7 @@ class Recorder:
     def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
         self.log = LogWriter(directory, kind, header, discards=config.disabled)
         self.saved = SavedVersions()
+        self.default_steps = DefaultSteps(self.saved)
         self.files = FileQueue(
             lambda: LogWriter(directory, "files", self.header), self.warn_once, self.saved.current_metrics
         )
@@ -148,8 +150,6 @@ class Recorder:
         """Returns the newest revision of the store that this process has seen."""
         self.read_revision: Callable[[], int | None] = lambda: None
         """Returns the store's current revision, or None if it does not answer at once."""
-        self.activity = 0
-        """Counts the application's calls that log something."""
         self._file_time_ms = 0
         self._metric_names: set[str] = set()
         self._histogram_names: set[str] = set()
@@ -187,7 +187,6 @@ class Recorder:
         # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
             step = validate_step(step)
-        self.activity += not system
         known = self._metric_names
         checked: dict[str, float] = {}
         for name, value in (values if type(values) is dict else as_dict(values, "values")).items():
@@ -195,8 +194,6 @@ class Recorder:
                 checked[name] = value
             else:
                 self._add_values(checked, name, value, (step, relative) if media else None, skip_invalid=skip_invalid)
-        if is_default and step < (self.saved.next_step or 0):
-            self._warn_of_repeated_step(step, checked)
         if checked:
             call = Call(step, relative, not is_default, checked)
             versions, notes = (None, None) if system else self.saved.match(call)
@@ -206,16 +203,6 @@ class Recorder:
             if self.replay is not None:
                 self.replay.add(record)
         return step
-
-    def _warn_of_repeated_step(self, step: int, names: Iterable[str]) -> None:
-        """Warn if a default step takes a curve back, because another call has named a lower step."""
-        for name in names:
-            if name in self.saved.last and (last_step := self.saved.last[name].step) >= step:
-                self.warn_once(
-                    "default step",
-                    f"{name!r} is logged at step {step} after step {last_step}: a call without step= continues from "
-                    "the previous call, whichever metric that logged. Pass step= to every call, or to none",
-                )
 
     def repeat(self, replay: Replay) -> None:
         """Log the copies again, in an attempt that starts at step 0."""

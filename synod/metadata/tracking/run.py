@@ -22,7 +22,7 @@ from synod.metadata.objects.input_records import enter_run, run_key
 from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.links import find_console, html_link, run_url
-from synod.metadata.tracking.processes.failures import as_exception
+from synod.metadata.tracking.processes.failures import as_exception, mark_handled
 from synod.metadata.tracking.processes.owner import Owner
 from synod.metadata.tracking.processes.worker import Participant, RunHandle
 from synod.metadata.tracking.recorder import Recorder, RunConfig
@@ -49,7 +49,7 @@ class Run:
         self._last_role: Owner | Participant | None = None
         self._console = ""
         self._capture: OutputCapture | None = None
-        self._next_step = 0
+        self._next_step = self._started_ns = 0
         self._relative_steps = False
         """Default steps count from the attempt's first step, which only the store knows."""
 
@@ -71,9 +71,7 @@ class Run:
 
     def recorder(self) -> Recorder:
         """Return this process's recorder. Raises `WrongState` if the run has not started or has ended."""
-        recorder = self._role.live_recorder()
-        recorder.activity += 1
-        return recorder
+        return self._role.live_recorder()
 
     _recorder = property(recorder)
 
@@ -157,8 +155,8 @@ class Run:
         return self
 
     def _enter_context(self) -> None:
-        """Attribute the versions that the calling thread or task publishes to this run, until it ends."""
-        reference = weakref.ref(self)
+        """Note the exceptions that the calling thread or task handles, and attribute what it publishes to this run."""
+        reference, self._started_ns = weakref.ref(self), mark_handled()
 
         def key() -> str | None:
             if (run := reference()) is None or run.ended:
@@ -186,7 +184,8 @@ class Run:
     async def log(self, step: Any = None, values: Any = None, /, **named: Any) -> None:  # type: ignore[misc]
         """Log values at a step: ``run.log({"loss": 0.3, "sample": image}, step=7)``. It never waits for the network.
 
-        The default step is the last one plus 1. Nested mappings get dotted names. A value is stored as:
+        The default step is the last one plus 1, but never takes a curve back. Nested mappings get dotted names.
+        A value is stored as:
 
         - a point of a metric, if it is a number, or a list, array or tensor of one number;
         - an image, if it is an `Image`, a Pillow image, a Matplotlib figure, or an array or tensor of 2 or 3
@@ -236,8 +235,8 @@ class Run:
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
         """Add a point to the curve of each metric. It never waits for the network.
 
-        The default step is the last one plus 1. A value that is not a number is skipped with one warning; `log` also
-        takes images and tables.
+        The default step is the last one plus 1, but never takes a curve back. A value that is not a number is skipped
+        with one warning; `log` also takes images and tables.
 
         Examples:
             >>> with synod.start_run() as run:
@@ -249,10 +248,9 @@ class Run:
         self._record(metrics, step, media=False)
 
     def _record(self, values: Mapping[str, Any], step: int | None, *, media: bool) -> None:
-        is_default = step is None
-        relative = self._relative_steps and is_default
-        step = self._next_step if step is None else step
-        recorder = self._role.live_recorder()
+        recorder, is_default, relative = self._role.live_recorder(), step is None, False
+        if step is None:
+            step, relative = recorder.default_steps.choose(self._next_step, self._relative_steps, values)
         step = recorder.points(step, values, skip_invalid=True, relative=relative, media=media, is_default=is_default)
         self._next_step, self._relative_steps = step + 1, relative
 
@@ -380,11 +378,21 @@ class Run:
             owner.end(End(state, storable_text(error)[:ERROR_CHARACTERS_MAX]))
             await owner.upload_end(failing=True)
 
-    async def finish(self, error: BaseException | int | None) -> None:
-        """Leave the block, with the exception or exit status that ends it, if any. A worker leaves the run as it is."""
+    async def finish(self, error: BaseException | int | None = None) -> None:
+        """End the run as leaving its block does. It takes what `SyncRun.finish` takes. A worker leaves the run as it is."""
+        if self._must_complete(error):
+            await self.complete()
+        else:
+            await self._end(as_exception(error, self._started_ns))
+
+    def _must_complete(self, ending: BaseException | int | None) -> bool:
+        """Return True for the exit status 0, which completes an open run whatever its process has seen."""
+        return isinstance(ending, int) and ending == 0 and self.is_owner and not self.ended
+
+    async def _end(self, error: BaseException | None) -> None:
         if not self.is_owner:
             return
-        owner, error = self._owner, as_exception(error)
+        owner = self._owner
         queue = owner.pending_files(error)
         try:
             await self._stop_capture_async()
@@ -393,7 +401,7 @@ class Run:
         except asyncio.CancelledError as interruption:
             if queue:
                 queue.close()
-            await self.finish(interruption)
+            await self._end(interruption)
             raise
         if (state := owner.record_end(error)) is not None:
             await owner.upload_end(failing=state != COMPLETE)
@@ -402,7 +410,7 @@ class Run:
         return await self.begin()
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self.finish(error)
+        await self._end(error)
 
     def _describe(self) -> str:
         """Return the run's name and its state, as far as this process knows that."""

@@ -6,9 +6,10 @@ A cell that is run again leaves its earlier run open. Only the current runs capt
 from __future__ import annotations
 
 import threading
-from typing import Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from synod.metadata.tracking.processes.failures import is_clean
 from synod.metadata.tracking.processes.uncaught import ipython_shell
 from synod.metadata.tracking.recorder import Recorder
 
@@ -21,6 +22,7 @@ class NotebookCells:
         """Of the running cell; 0 outside IPython."""
         self._newest_use = 0
         self._last_uses: WeakKeyDictionary[Recorder, int] = WeakKeyDictionary()
+        self._errors: WeakKeyDictionary[Recorder, str] = WeakKeyDictionary()
         self._lock = threading.RLock()
 
     def add(self, started: Recorder) -> None:
@@ -32,6 +34,7 @@ class NotebookCells:
             if not self.number:
                 self.number = 1
                 shell.events.register("pre_run_cell", self._count)
+                shell.events.register("post_run_cell", self._note_result)
             earlier = [each for each, cell in self._last_uses.items() if cell != self.number and not each.ended]
             self._last_uses[started] = self._newest_use = self.number
         parent = started.header.begin and started.header.begin.parent
@@ -51,6 +54,16 @@ class NotebookCells:
     def is_current(self, recorder: Recorder) -> bool:
         """Return False if a later cell than this run's last one has used other runs."""
         return self._last_uses.get(recorder, self._newest_use) == self._newest_use
+
+    def error_of(self, recorder: Recorder) -> str:
+        """Return the type of the exception that the last cell to use a run has raised, if any."""
+        return self._errors.get(recorder, "")
+
+    def _note_result(self, result: Any) -> None:
+        error = result and result.error_in_exec
+        with self._lock:
+            for recorder in [each for each, cell in self._last_uses.items() if cell == self.number]:
+                self._errors[recorder] = "" if is_clean(error) else type(error).__name__
 
     def _count(self, _cell: object) -> None:
         self.number += 1

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import sys
 import threading
-import traceback
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -57,8 +56,6 @@ def _report_task_errors(wrapper: Any) -> None:
     def init_observed(self: object, exc: BaseException, *args: Any, **kwargs: Any) -> None:
         original(self, exc, *args, **kwargs)
         if threading.current_thread() is threading.main_thread():  # joblib wraps its threads' exceptions too
-            # Only a summary is kept, because the exception's frames would keep a model alive.
-            summary = "".join(traceback.format_exception_only(exc)).strip()
-            OPEN_RUNS.note_task_error(RuntimeError(f"its task raised {summary}"))
+            OPEN_RUNS.note_task_error(exc)
 
     wrapper.__init__ = init_observed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import sys
+import time
 import traceback
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -17,6 +18,12 @@ TERMINATED: Final = "terminated by SIGTERM"
 
 TRACEBACK_CHARACTERS_MAX: Final = 8000
 
+_HANDLED_SINCE: Final = "_synod_handled_since_ns"
+
+
+class UnknownOutcome(Exception):
+    """Ends a run that was seen neither to succeed nor to fail, as ``CANCELED``. Its text is the reason."""
+
 
 class Failure(NamedTuple):
     """A result other than ``COMPLETE``. Unlike its exception, it keeps no frames and their tensors alive."""
@@ -25,9 +32,28 @@ class Failure(NamedTuple):
     traceback: str = ""
 
 
-def as_exception(ending: BaseException | int | None) -> BaseException | None:
-    """Return the exception that an exit status stands for, and any other argument of ``finish`` as it is."""
-    return SystemExit(ending) if isinstance(ending, int) else ending
+def mark_handled() -> int:
+    """Mark the exceptions that the caller is handling, and return the time to pass to `as_exception`.
+
+    A reference would keep their frames alive, and with those the tensors of a training that is being retried.
+    """
+    time_ns, error, seen = time.perf_counter_ns(), sys.exception(), set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        vars(error).setdefault(_HANDLED_SINCE, time_ns)
+        error = error.__context__
+    return time_ns
+
+
+def as_exception(ending: BaseException | int | None, started_ns: int) -> BaseException | None:
+    """Return the exception that the argument of ``finish`` stands for.
+
+    Without one, that is the exception being handled, as in a ``finally`` block, unless it preceded the run's start.
+    """
+    if ending is not None:
+        return SystemExit(ending) if isinstance(ending, int) else ending
+    error = sys.exception()
+    return None if error is None or vars(error).get(_HANDLED_SINCE, started_ns + 1) <= started_ns else error
 
 
 def is_clean(error: BaseException | None) -> bool:
@@ -48,7 +74,7 @@ def _is_cancellation(error: BaseException) -> bool:
     """Return True if an exception stops a training on purpose, as Ctrl-C and the pruning of Optuna's trials do."""
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_cancellation, error.exceptions))
-    stops = (asyncio.CancelledError, concurrent.futures.CancelledError, KeyboardInterrupt)
+    stops = (asyncio.CancelledError, concurrent.futures.CancelledError, KeyboardInterrupt, UnknownOutcome)
     return isinstance(error, stops) or is_pruned(error)
 
 
@@ -75,7 +101,7 @@ def _abridge(text: str, limit: int = TRACEBACK_CHARACTERS_MAX) -> str:
 
 def _reason(error: BaseException, mask: Callable[[str], str]) -> str:
     """Format an exception in one line. Its ``__str__`` is application code, which may itself fail."""
-    kind = type(error).__name__
+    kind = "its outcome is unknown" if isinstance(error, UnknownOutcome) else type(error).__name__
     try:
         return mask(storable_text(f"{kind}: {error}"))[:ERROR_CHARACTERS_MAX]
     except Exception as problem:  # noqa: BLE001 - the user's own error matters more

@@ -1,105 +1,89 @@
-"""The runs that a process has left open, and which of them its failure concerns.
+"""How the runs end that a process has left open. A run is ``COMPLETE`` only if the process was seen to succeed.
 
-A sweep may start one run for each trial and finish none. Runs may also overlap on purpose, so a new one closes nothing.
-A failure spares only a run that the process has *left behind*: it has logged metrics before, but nothing after, the
-start of an unrelated run that is still open. A keyed or resumed run is never spared, since it could not be resumed.
-
-A training that starts an evaluation run in each epoch makes the same calls as a sweep. So a spared run records the
-failure, and the process warns.
+A sweep that finishes no trial makes the same calls as a training that starts an evaluation run in each epoch. So a
+crash fails only the runs that it certainly concerns: the innermost open run, if there is just one, and the ancestors
+that all innermost runs share. The others are ``CANCELED``, so that deleting failed runs takes none of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import traceback
+from collections.abc import Collection
 from typing import Final
 
-import msgspec
-
-from synod.metadata.model import LATER_FAILURE_TAG
-from synod.metadata.tracking.processes.failures import end_for
+from synod.metadata.tracking.processes.cells import CELLS
+from synod.metadata.tracking.processes.failures import UnknownOutcome, is_clean
+from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
 from synod.metadata.tracking.recorder import Recorder
-from synod.metadata.tracking.settings import logger
 
+WITH_BLOCK: Final = "To record each run's own outcome, write `with synod.start_run() as run:`"
 
-class _OpenRun(msgspec.Struct):
-    number: int
-    """Counts the starts of runs."""
-    parent: Recorder | None
-    activity: int = -1
-    idle_from: int = 0
-    """Its `Recorder.activity` at the last start of a run, and the first start that has found it so."""
-    encloses: int = 0
-    """The last start of one of its descendants."""
-    task_error: Exception | None = None
+HIDDEN_STATUS: Final = (
+    f"Python 3.11 hides the exit status of `sys.exit(main())`, `exit()` and `raise SystemExit`. {WITH_BLOCK}, "
+    "or use Python 3.12 or later"
+)
 
 
 class OpenRuns:
     """The open runs of `start_run`. A recorder stands for its run. Each change is one operation on a dict."""
 
     def __init__(self) -> None:
-        self._runs: dict[Recorder, _OpenRun] = {}
-        self._starts = 0
-        self._is_exiting = self._has_warned = False
+        self._parents: dict[Recorder, Recorder | None] = {}
+        self._errors: dict[Recorder, BaseException] = {}
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._parents.clear)
 
     def add(self, started: Recorder) -> None:
         """Note the start of a run that this process owns."""
-        self._starts += 1
-        named, parent = started.header.begin and started.header.begin.parent, None
-        for recorder, run in self._runs.copy().items():
-            if run.activity != recorder.activity:
-                run.activity, run.idle_from = recorder.activity, self._starts
-            header = recorder.header
-            if named and named in {header.id, header.begin and header.begin.external_id}:
-                parent = recorder
-        self._runs[started] = _OpenRun(self._starts, parent)
-        for ancestor in filter(None, map(self._runs.get, self._ancestors(started))):
-            ancestor.encloses = self._starts
-
-    def note_task_error(self, error: Exception) -> None:
-        """Note that a pool's task has raised. Its runs are the newest one, its ancestors, and those used since."""
-        for recorder, run in self._runs.copy().items():
-            if self._starts in {run.number, run.encloses} or run.activity != recorder.activity:
-                run.task_error = run.task_error or error
-
-    def task_error(self, recorder: Recorder) -> Exception | None:
-        """Return the error of a run's task, if that has raised."""
-        run = self._runs.get(recorder)
-        return None if run is None else run.task_error
+        named = started.header.begin and started.header.begin.parent
+        parents = (each for each in self._parents.copy() if named and named in _references(each))
+        self._parents[started] = next(parents, None)
 
     def remove(self, ended: Recorder) -> None:
-        """Note the end of a run. Those that the exit ends, one by one, were all open at the failure."""
-        if not self._is_exiting:
-            self._runs.pop(ended, None)
+        """Note the end of a run."""
+        self._parents.pop(ended, None)
+        self._errors.pop(ended, None)
 
-    def is_left_behind(self, recorder: Recorder) -> bool:
-        """Return True if the process, which is exiting, had moved on from a run."""
-        self._is_exiting, run = True, self._runs.get(recorder)
-        if run is None or recorder.header.attempt is not None or not recorder.saved.last:
-            return False
-        later = (other for other, each in self._runs.copy().items() if each.number >= run.idle_from)
-        return run.activity == recorder.activity and any(recorder not in self._ancestors(other) for other in later)
+    def note_task_error(self, error: BaseException) -> None:
+        """Note that a task of a pool has raised. That is a crash for the runs that are open now, and for no later one."""
+        # Only a summary is kept, because the exception's frames would keep a model alive.
+        self._blame(RuntimeError(f"a task of its pool raised {_summarize(error)}"), self._parents.copy())
 
-    def note_spared(self, recorder: Recorder, error: BaseException | None) -> None:
-        """Record the process's failure, if any, on a run that it has left behind. One warning covers all of them."""
-        reason = end_for(error, terminated=False, mask=recorder.mask).error
-        if not reason or recorder.config.disabled:
-            return
-        recorder.set_tags({LATER_FAILURE_TAG: reason})
-        if not self._has_warned:
-            self._has_warned = True
-            spared = [str(each.header.ref) for each in self._runs.copy() if self.is_left_behind(each)]
-            logger.warning(
-                "the process has failed after it had moved on from run %s, which therefore ends as COMPLETE, with the "
-                "tag %s%s. If it was still training, start the later runs with parent=, or write "
-                "`with synod.start_run() as run:`, so that it ends as FAILED",
-                spared[0],
-                LATER_FAILURE_TAG,
-                f" (as do {len(spared) - 1} more)" if spared[1:] else "",
-            )
+    def error_at_exit(self, recorder: Recorder) -> BaseException | None:
+        """Return what ends a run at the exit of its process. The first call decides for all, while they are open."""
+        if not is_clean(error := LAST_STATEMENT.error()):
+            assert error is not None
+            self._blame(error, [each for each in self._parents.copy() if CELLS.is_current(each)])
+        if recorder in self._errors:
+            return self._errors[recorder]
+        if not CELLS.is_current(recorder) and (kind := CELLS.error_of(recorder)):
+            return UnknownOutcome(f"the last cell that used it raised {kind}. {WITH_BLOCK}")
+        return UnknownOutcome(HIDDEN_STATUS) if LAST_STATEMENT.has_unknown_status else None
 
-    def _ancestors(self, recorder: Recorder) -> Iterator[Recorder]:
-        while (run := self._runs.get(recorder)) and run.parent:
-            yield (recorder := run.parent)
+    def _blame(self, error: BaseException, suspects: Collection[Recorder]) -> None:
+        """Decide how a crash ends some runs and their ancestors, apart from those that an earlier one has ended."""
+        chains = {each: self._with_ancestors(each) for each in suspects if each not in self._errors}
+        ancestors = {ancestor for each, chain in chains.items() for ancestor in chain if ancestor is not each}
+        innermost = [chain for each, chain in chains.items() if each not in ancestors]
+        doubt = UnknownOutcome(f"several unrelated runs were open at the error {_summarize(error)}. {WITH_BLOCK}")
+        for run in set().union(*innermost):
+            self._errors.setdefault(run, error if all(run in chain for chain in innermost) else doubt)
+
+    def _with_ancestors(self, recorder: Recorder) -> set[Recorder]:
+        chain = {recorder}
+        while parent := self._parents.get(recorder):
+            chain.add(recorder := parent)
+        return chain
+
+
+def _references(recorder: Recorder) -> set[int | str | None]:
+    header = recorder.header
+    return {header.id, header.begin and header.begin.external_id}
+
+
+def _summarize(error: BaseException) -> str:
+    return "".join(traceback.format_exception_only(error)).strip()
 
 
 OPEN_RUNS: Final = OpenRuns()

@@ -28,7 +28,7 @@ from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.processes.failures import Failure, end_for, failure_traceback, is_clean
 from synod.metadata.tracking.processes.heartbeat import Heartbeat
-from synod.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S, raised_by_handler
+from synod.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from synod.metadata.tracking.processes.worker import RunHandle, is_embedded
 from synod.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
 from synod.metadata.tracking.result import DeclaredResult
@@ -205,8 +205,6 @@ class Owner:
         """The half of `Run.finish` that writes the result to the spool. Returns the state, or None if it wrote none."""
         if self.ended:
             return None
-        if error is not None and raised_by_handler(error.__traceback__):
-            self.on_sigterm()
         end = end_for(error, terminated=self.terminated, mask=self.recorder.mask)
         traceback = failure_traceback(error, self.recorder.mask)
         if self.unfinished is not None:

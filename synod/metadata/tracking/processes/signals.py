@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import signal
 import threading
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any, Final, Protocol
 
 TERMINATION_TIMEOUT_S: Final = 10.0
 """How long the default action of SIGTERM waits for a store that does not answer; schedulers usually allow 30 s."""
 
+_primitives: Final[Any] = getattr(signal, "_signal", signal)
+_setsignal: Final = _primitives.signal
+
 # The public function converts to an enum by way of an exception, which costs 2 µs in every `log` call.
-_getsignal: Final = getattr(signal, "_signal", signal).getsignal
+_getsignal: Final = _primitives.getsignal
 
 
 class Listener(Protocol):
@@ -43,7 +45,7 @@ class _Handler:
         if callable(self.previous):
             self.previous(number, frame)
         elif _getsignal(number) is self:  # otherwise a later handler of the application has chained to this one
-            signal.signal(number, signal.SIG_DFL)
+            _setsignal(number, _primitives.SIG_DFL)
             try:
                 for each in reversed(listeners):
                     each.before_death()
@@ -66,7 +68,17 @@ class SigtermWatch:
     def add(self, listener: Listener) -> None:
         """Notify a listener from now on."""
         self._listeners.append(listener)
+        if _primitives.signal is _setsignal:
+            _primitives.signal = self._set_handler
         self.install()
+
+    def _set_handler(self, number: int, handler: Any, /) -> Any:
+        """Stand in for the primitive below ``signal.signal``. Python has no other way to see a handler replace ours."""
+        previous = _setsignal(number, handler)
+        if number == signal.SIGTERM:
+            self._seen = None
+            self.install()
+        return previous
 
     def remove(self, listener: Listener) -> None:
         """Stop notifying a listener."""
@@ -75,7 +87,7 @@ class SigtermWatch:
         self.uninstall()
 
     def install(self) -> None:
-        """Wrap the current handler. This is cheap and called often, as frameworks install handlers during a run."""
+        """Wrap the current handler. This is cheap and called often, as a run may have started on another thread."""
         current = _getsignal(signal.SIGTERM)
         if current is self._seen or not self._listeners or threading.current_thread() is not threading.main_thread():
             return
@@ -115,18 +127,3 @@ class SigtermWatch:
 
 
 SIGTERM: Final = SigtermWatch()
-
-
-def raised_by_handler(trace: TracebackType | None) -> bool:
-    """Return True if an exception came from a SIGTERM handler that was installed after the last `install`."""
-    handler = _getsignal(signal.SIGTERM)
-    while isinstance(handler, functools.partial):
-        handler = handler.func
-    if callable(handler) and not hasattr(handler, "__code__"):
-        handler = type(handler).__call__
-    code = getattr(handler, "__code__", None)
-    while trace is not None:
-        if trace.tb_frame.f_code is code:
-            return True
-        trace = trace.tb_next
-    return False

@@ -159,9 +159,10 @@ def leave():
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="sys.monitoring shows every status")
-def test_an_exit_status_that_python_hides_gives_a_warning(laptop):
+def test_an_exit_status_that_python_hides_cancels_the_run(laptop):
     prelude = "import logging\nlogging.basicConfig(stream=sys.stdout, format='%(message)s')\n"
     training = laptop.start(prelude + "sys.exit(say(synod.start_run().id) or 3)")
     run = int(training.read_line())
-    assert f"run {run} ends as COMPLETE, which is wrong if the exit status is not 0" in training.read_line()
+    assert f"run {run} ends as CANCELED" in training.read_line()
     training.wait()
+    assert (laptop.md.get(run).state, "hides the exit status" in laptop.md.get(run).error) == ("CANCELED", True)

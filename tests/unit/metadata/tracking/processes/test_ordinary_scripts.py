@@ -1,8 +1,10 @@
 """What ordinary training scripts do: unfinished runs, child processes, loose values and repeated names."""
 
+import contextlib
 import functools
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -24,16 +26,10 @@ pytestmark = pytest.mark.usefixtures("local_store")
 
 SWEEP = """
 import synod
-def trial(name, **options):
-    run = synod.start_run(name, **options)
-    run.log({"loss": 1})
-    return run
-trial("earlier"), trial("keyed", key=1), synod.start_run("silent")
-overlapping, tagged, parent = trial("overlapping"), trial("tagged"), trial("parent")
-trial("sibling", parent=parent)
-trial("last", parent=trial("inner parent", parent=parent))
-trial("finished").finish()
-overlapping.log({"loss": 2}), tagged.set_tags({"a": "b"})
+synod.start_run("finished").finish(), synod.start_run("disabled", disabled=True)
+parent = synod.start_run("parent")
+synod.start_run("last", parent=synod.start_run("inner", parent=parent)).log({"loss": 1})
+OTHER
 raise ValueError("diverged")
 """
 
@@ -124,12 +120,60 @@ def states(job):
 
 
 @pytest.mark.heavy
-def test_a_failure_spares_only_the_runs_that_the_process_has_left_behind(job, tmp_path):
-    done = run_script(job, tmp_path, SWEEP)
-    failed = dict.fromkeys(("keyed", "silent", "overlapping", "tagged", "parent", "inner parent", "last"), "FAILED")
-    assert states(job) == failed | dict.fromkeys(("earlier", "sibling", "finished"), "COMPLETE")
-    tagged = job.md.find("synod.run", "tags.`synod.later_failure` = 'ValueError: diverged'")
-    assert ({run.name for run in tagged}, done.stderr.count("parent=")) == ({"earlier", "sibling"}, 1)
+@pytest.mark.parametrize(
+    ("other", "failed", "cancelled"),
+    [
+        ("", "parent inner last", ""),
+        ("synod.start_run('other', parent=parent)", "parent", "inner last other"),
+        ("synod.start_run('other', key=1)", "", "parent inner last other"),
+    ],
+)
+def test_a_crash_fails_only_the_runs_that_it_certainly_concerns(job, tmp_path, other, failed, cancelled):
+    done = run_script(job, tmp_path, SWEEP.replace("OTHER", other))
+    expected = dict.fromkeys(failed.split(), "FAILED") | dict.fromkeys(cancelled.split(), "CANCELED")
+    assert states(job) == expected | {"finished": "COMPLETE"}, done.stderr
+    explained = job.md.find("synod.run", "error LIKE '%several unrelated runs%ValueError: diverged%'")
+    assert {run.name for run in explained} == set(cancelled.split())
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "state"),
+    [
+        (MemoryError("oom"), None, "FAILED"),
+        (KeyboardInterrupt(), None, "CANCELED"),
+        (SystemExit(0), None, "COMPLETE"),
+        (MemoryError("oom"), 0, "COMPLETE"),
+    ],
+)
+def test_finish_in_a_finally_block_notices_the_exception(job, error, status, state):
+    run = job.start()
+    with contextlib.suppress(type(error)):
+        try:
+            raise error
+        finally:
+            run.finish(status)
+    assert job.md.get(run.id).state == state
+
+
+def test_finish_ignores_the_exception_of_the_training_that_a_run_retries(job):
+    first = job.start(name="first", key=None)
+    try:
+        raise MemoryError("oom")
+    except MemoryError:
+        job.start(name="retry", key=None).finish()
+        first.finish()
+    assert states(job) == {"first": "FAILED", "retry": "COMPLETE"}
+
+
+def test_a_sigterm_handler_that_follows_the_last_logging_call_does_not_hide_the_signal(job):
+    before, received = signal.getsignal(signal.SIGTERM), []
+    try:
+        with job.start() as run:
+            signal.signal(signal.SIGTERM, lambda *_: received.append(True))
+            signal.raise_signal(signal.SIGTERM)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert (received, job.md.get(run.id).state) == ([True], "CANCELED")
 
 
 @pytest.mark.heavy
@@ -184,11 +228,13 @@ def test_the_run_of_a_failed_task_in_a_pool_is_flushed_and_can_be_retried(job, t
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(("method", "pool"), [("spawn", "executor"), ("fork", "pool"), ("forkserver", "pool")])
-def test_a_worker_of_a_pool_fails_only_the_runs_of_a_task_that_raised(job, tmp_path, method, pool):
+def test_a_task_that_raises_leaves_no_open_run_of_its_worker_complete(job, tmp_path, method, pool):
     done = run_script(job, tmp_path, TASKS, method, pool)
-    expected = {f"{name} {each}": "COMPLETE" if each else "FAILED" for name in ("around", "by") for each in range(3)}
+    expected = {
+        f"{name} {each}": "CANCELED" if each < 2 else "COMPLETE" for name in ("around", "by") for each in range(3)
+    }
     assert states(job) == expected, done.stderr
-    assert "its task raised ZeroDivisionError" in job.md.lookup("synod.run:by 0").error
+    assert "a task of its pool raised ZeroDivisionError" in job.md.lookup("synod.run:by 0").error
 
 
 def test_one_number_in_a_container_makes_a_curve(job):
@@ -199,15 +245,17 @@ def test_one_number_in_a_container_makes_a_curve(job):
     assert (job.values("lr"), job.md.files(job.run)) == ([0.5] * 10, {})
 
 
-def test_a_default_step_that_goes_back_warns_once(job, caplog):
-    with job.start() as run:
-        for epoch in range(3):
-            assert caplog.text.count("Pass step= to every call") == (epoch > 1)
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_default_step_never_takes_a_curve_back(job, offline):
+    for _attempt in range(2):
+        run = job.start(offline=offline)
+        for epoch in range(2):
             for _ in range(3):
-                run.log({"train": 1})
-            run.log({"val": 1}, step=epoch)
-    assert [point.step for point in job.md.metric(job.run, "train")] == [0, 1, 1, 2, 2, 2, 3, 3, 4]
-    assert caplog.text.count("Pass step= to every call") == 1
+                run.log({"train": {"loss": 1}, "epoch": epoch})
+            run.log({"val": 1, "epoch": epoch}, step=epoch)
+        run.finish(1)
+        assert not job.sync()
+    assert [point.step for point in job.md.metric(job.run, "train.loss")] == [*range(12)]
 
 
 def test_no_parameter_holds_a_memory_address(job):
