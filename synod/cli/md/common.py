@@ -59,12 +59,13 @@ def find_page(
     limit: int,
     page: str | None = None,
     at: int | None,
+    deleted: bool = False,
 ) -> Page:
     """Return a page of the objects that match a FILTER argument. Warns of mistyped names if it is empty."""
     order = order_by if len(order_by) > 1 else order_by[0]
     return metadata.store.call(
         lambda inner: metadata._inner(inner)._finder.find_or_explain(
-            type_name, source, kind=kind, order_by=order, limit=limit, page=page, at=at
+            type_name, source, kind=kind, order_by=order, limit=limit, page=page, at=at, deleted=deleted
         )
     )
 

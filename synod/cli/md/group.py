@@ -87,7 +87,7 @@ def types(*, kind: Any, at: int | None, as_json: bool, **connection: Any) -> Non
 def list_(*, type: str | None, kind: Any, limit: int, at: int | None, as_json: bool, **connection: Any) -> None:  # noqa: A002
     """Print the newest objects, of a TYPE or of all."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        page = metadata.find(type, kind=kind, order_by="-created", limit=limit, at=at)
+        page = metadata.find(type, kind=kind, order_by="-created", limit=limit, at=at, deleted=True)
     _objects(page.items, as_json=as_json, more=page.next)
 
 
@@ -251,11 +251,12 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
         raise click.UsageError("--order-by needs the NAME of a model")
     with open_metadata(as_json=as_json, **connection) as metadata:
         if name is None:
-            assets = metadata.assets(at=at)
+            revision = at or metadata.revision()
+            assets = metadata.store.call(lambda inner: metadata._inner(inner).backend.assets.with_latest(revision))
             if as_json:
-                click.echo(json_text([to_builtins(each) for each in assets]))
+                click.echo(json_text([to_builtins(each) | {"latest": latest} for each, latest in assets]))
             else:
-                rows = [(each.kind, each.name, each.last or "-", str(each.count)) for each in assets]
+                rows = [(each.kind, each.name, latest or "-", str(each.count)) for each, latest in assets]
                 print_table(("KIND", "NAME", "LATEST", "VERSIONS"), rows)
             return
         revision = at or metadata.revision()

@@ -80,7 +80,9 @@ def runs(
     shown = _with_missing(shown, [field.removeprefix("params.") for field in sorted_by if field.startswith("params.")])
     with open_metadata(as_json=as_json, **connection) as metadata:
         type_name, source = _scope(metadata, type, filter, experiments, at)
-        found = find_page(metadata, type_name, source, kind="execution", order_by=order_by, limit=limit, at=at)
+        found = find_page(
+            metadata, type_name, source, kind="execution", order_by=order_by, limit=limit, at=at, deleted=True
+        )
         ranking = [_sorted_metric(field) for field in sorted_by if field.startswith("metrics.")]
         names = [name for each in (*metrics, *ranking) for name in (each, _metric_field(each).key)]
         summaries = metadata.summaries(found.items, names=names if metrics else None, at=at)

@@ -84,7 +84,7 @@ def _finish(report: Deletion, *, as_json: bool) -> None:
 @click.argument("ref", required=False)
 @click.option("--filter", "source", metavar="FILTER", help="Instead of REF: all runs that match, as for find.")
 @click.option("--type", "type_name", metavar="TYPE", help="With --filter: objects of this type instead of all runs.")
-@click.option("--cascade", is_flag=True, help="Also an experiment's runs, a run's child runs, and declared outputs.")
+@click.option("--cascade", is_flag=True, help="Also an experiment's runs, and a run's children, versions and outputs.")
 @click.option(
     "--keep", type=click.Choice(["nothing", "used", "models"]), default="nothing", show_default=True,
     help="Spare the outputs with an alias, a stage or a consumer; or those and all models.",
@@ -109,7 +109,7 @@ def delete(
 ) -> None:
     """Permanently delete a run, an experiment or an artifact, with its metrics and files.
 
-    A run takes the files and models that it logged with it. If one of those is in use, nothing is deleted.
+    A run takes its files with it, and with --cascade its models' versions. If one is in use, nothing is deleted.
     A long report is shortened; --json lists every object. If files cannot be removed, they are left to gc, and the
     exit status is 1.
     """

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import starmap
 
 from replica.client.errors import PermissionDenied
 from replica.kv.operations import prefix_end
-from synod.console.artifacts.root import ArtifactRoot, Entry
+from synod.console.artifacts.root import ArtifactRoot, Entry, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.auth.rights import request_rights
 from synod.filestore.errors import NoData, UnsafeName
@@ -37,8 +38,10 @@ async def read_copy_for_change(backend: Backend, path: str, revision: int) -> Co
     return await pins.copy(pinned_copy(f"/{path}"), revision)
 
 
-async def check_pinned_listing(backend: Backend, path: str, entries: Sequence[Entry], revision: int) -> None:
-    """Raise `NoData` unless a directory of a copy has exactly the entries of its manifest."""
+async def check_pinned_listing(
+    root: ArtifactRoot, backend: Backend, path: str, entries: Sequence[Entry], revision: int
+) -> None:
+    """Raise `NoData` unless a directory of a copy has exactly the entries of its manifest, with their digests."""
     name, pins = pinned_copy(f"/{path}"), backend.db.pins
     copy = await pins.copy(name, revision)
     if copy is None or copy.state == "copying":
@@ -47,9 +50,12 @@ async def check_pinned_listing(backend: Backend, path: str, entries: Sequence[En
     if record is None:
         return
     directory, expected = path.partition(name)[2].lstrip("/"), set()
+    own_files = {}
     for file in (await asyncio.to_thread(read_manifest, record.artifact, None)).files:
         child, is_nested, _ = relative_name(file.name, directory).partition("/")
         if is_within(file.name, directory) and child and not child.startswith(RESERVED_PREFIX):
             expected.add(Entry(child, None if is_nested else file.size))
-    if set(entries) != expected:
+            if not is_nested:
+                own_files[join(path, child)] = file
+    if set(entries) != expected or not await asyncio.to_thread(all, starmap(root.is_intact, own_files.items())):
         raise NoData(f"the pinned files of {record.artifact.name} at {path!r} are missing or damaged: restore them")

@@ -20,9 +20,11 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
 from replica.files.atomic_files import AtomicFile, flush_path
+from synod.console.artifacts.digests import DigestCache
 from synod.filestore import remote
 from synod.filestore.errors import ContentError, NoData, UnsafeName
 from synod.filestore.file_store import create_file
+from synod.filestore.files import File
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.sources import Source, absolute_uri, is_web, local_path
 from synod.metadata.storage.file_access import leads_to_other_store
@@ -91,6 +93,7 @@ class ArtifactRoot:
         self.uri = absolute_uri(location, directory=True)
         local = local_path(self.uri)
         self._backend = _RemoteFiles(self.uri) if local is None else _LocalFiles(str(local))
+        self._digests = DigestCache()
         self.s3: S3Transfers | None = None
         """Set if the root is on S3."""
         if self.uri.startswith(("s3://", "s3a://")):
@@ -124,6 +127,15 @@ class ArtifactRoot:
     def stat(self, path: str) -> Entry | None:
         """Return the entry at a path, or None if there is none."""
         return self._backend.stat(self._check(path))
+
+    def is_intact(self, path: str, file: File) -> bool:
+        """Return False unless the file at a path has the digest of a manifest's entry, if that has one."""
+        if not file.digest.startswith("sha256:"):
+            return True
+        entry = self.stat(path)  # this also refuses a link that leaves the root
+        if entry is None or entry.size != file.size:
+            return False
+        return self._digests.digest_of(Source(self.uri).child(self._check(path))) == file.digest
 
     def check(self) -> None:
         """Raise an error unless the storage answers and has the root's bucket. A directory is created on demand."""

@@ -138,7 +138,7 @@ class ArtifactProxy:
                 await asyncio.to_thread(require_complete, self._root, found[0])
         elif pinned_copy(f"/{check_path(path)}"):
             stored, _ = await self._find_directory(store, check_path(path), revision)
-            await check_pinned_listing(store.metadata.backend, stored, entries, revision)
+            await check_pinned_listing(self._root, store.metadata.backend, stored, entries, revision)
         else:
             await check_listing(self._root, store, check_path(path), revision, is_empty=not entries)
         return entries

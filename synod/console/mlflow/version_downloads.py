@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 
-from synod.console.artifacts.root import ArtifactRoot
+from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.tree import RunTrees, list_sizes
 from synod.console.mlflow.registry import VersionRequest
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
@@ -91,14 +91,14 @@ def _out_of_reach(name: str | None, uri: str, reason: str) -> MlflowError:
 
 
 def require_complete(root: ArtifactRoot, version: Artifact) -> None:
-    """Raise `MlflowError` unless the root has a file of the right size for each of a version's. Blocks."""
+    """Raise `MlflowError` unless the root has all files of a version, with their digests. Blocks."""
     path = root.path_of(version.uri) or ""
     sizes, group = list_sizes(root, path), parse_path(root.uri_of(path))
     if not sizes:
         raise not_found(f"The files of {version.name} are missing: there is nothing at {version.uri}.")
     is_directory, listed = version.uri.endswith("/"), read_files(version, group) if group else ()
-    found = [(file, sizes.get(file.name if is_directory else "")) for file in listed]
-    if faulty := [file.name for file, size in found if size is None or (file.digest and size != file.size)]:
+    found = [(file, file.name if is_directory else "") for file in listed]
+    if faulty := [file.name for file, name in found if name not in sizes or not root.is_intact(join(path, name), file)]:
         raise not_found(f"Files of {version.name} are missing from {version.uri}, or damaged: {abbreviate(faulty)}.")
 
 

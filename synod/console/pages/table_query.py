@@ -118,7 +118,14 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
     async def find(self, metadata: AsyncMetadata, limit: int, *, at: int, page: str | None = None) -> Page:
         """Return the first matches, or those after a page token. Raises as `find` does."""
         return await metadata.find(
-            self.type or None, self.full_filter(), kind=self.kind, order_by=self.order, limit=limit, page=page, at=at
+            self.type or None,
+            self.full_filter(),
+            kind=self.kind,
+            order_by=self.order,
+            limit=limit,
+            page=page,
+            at=at,
+            deleted=True,
         )
 
     async def revision(self, metadata: AsyncMetadata) -> int:

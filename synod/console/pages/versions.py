@@ -17,7 +17,7 @@ async def assets(request: Request) -> Response:
         return await _render_versions(request, name)
     metadata: AsyncMetadata = request.state.visitor.metadata
     revision = await metadata.revision()
-    found, aliases = await asyncio.gather(metadata.assets(at=revision), metadata.aliases(at=revision))
+    found, aliases = await asyncio.gather(metadata.backend.assets.with_latest(revision), metadata.aliases(at=revision))
     targets = await metadata.backend.reader.objects_at(list(aliases.values()), revision)
     pointing = [(name, target) for name, target in zip(aliases, targets, strict=True) if target is not None]
     return render_page(request, "assets.html", title="Versions", assets=found, aliases=pointing, revision=revision)

@@ -24,7 +24,7 @@ from synod.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Executi
 from synod.metadata.model.arguments import as_text, path_to_text, run_id_of
 from synod.metadata.model.errors import InvalidValue, RunLost
 from synod.metadata.objects.properties import validate_name
-from synod.metadata.objects.tags import GivenTags, convert_tags
+from synod.metadata.objects.tags import GivenTags
 from synod.metadata.runs.attempts.key_lookup import external_id_for
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
@@ -45,7 +45,7 @@ from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
 from synod.metadata.tracking.processes.ranks import RANK_TAG
 from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
 from synod.metadata.tracking.processes.worker import Participant
-from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.recorder import validate_params, validate_run_tags
 from synod.metadata.tracking.run import Run, run_config
 from synod.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from synod.metadata.tracking.starter import RunSpec
@@ -184,7 +184,7 @@ def start_run(
         offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
         disabled: accept all calls, and record nothing. ``SYNOD_DISABLED=1`` does that for every run.
         tags: labels, as for `SyncRun.set_tags`.
-        mask_secrets: store secrets in parameters, output and tracebacks as ``REDACTED``.
+        mask_secrets: store secrets in parameters, tags, output and tracebacks as ``REDACTED``.
         capture_output: keep what the process prints during the run, for `logs`, ``synod md logs`` and the console.
         reclaim: take the run back after the process was paused for longer than ``ttl_s``.
         machine: log CPU, memory and GPU usage; needs the extra ``machine``.
@@ -204,7 +204,7 @@ def start_run(
         resume = parent = fork_from = None
     parent, fork_from = _unless_disabled(parent), _unless_disabled(fork_from)
     location = _artifact_location(artifacts)
-    step, run_tags = None if step is None else validate_step(step), convert_tags(tags, logger.warning)
+    step, run_tags = None if step is None else validate_step(step), validate_run_tags(tags, mask_secrets=mask_secrets)
     launch = detect_launch(os.environ, rank, attempt)
     context = DEFAULT_EXPERIMENT if experiment is None else validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)

@@ -18,7 +18,7 @@ from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted, now_ms
 from synod.metadata.model.arguments import as_dict
 from synod.metadata.model.display import object_repr
-from synod.metadata.model.errors import MissingLibrary, NotFound
+from synod.metadata.model.errors import MissingLibrary, NotFound, WrongState
 from synod.metadata.model.homes import choose_home
 from synod.metadata.model.results import Curves
 from synod.metadata.objects.tags import GivenTags
@@ -176,7 +176,7 @@ class LoggedRun:
         """
         at, time_ms = self._step(step), now_ms()
         points = {name: [(at, value, time_ms)] for name, value in _flatten(metrics)}
-        self._connection.call(lambda metadata: metadata.log_metrics(self.id, points))
+        self._write(lambda metadata: metadata.log_metrics(self.id, points))
 
     def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None:
         """Like `log_metrics`, but also for images, figures, tables and histograms, as `SyncRun.log` takes them."""
@@ -185,17 +185,17 @@ class LoggedRun:
         else:
             self._as_guest(lambda run: run.log(values, step=self._step(step)))
 
-    def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
+    def log_artifact(self, source: Any, name: str | None = None, *, directory: str | None = None) -> Artifact | None:
         """Add a file, directory, bytes, figure or image to the run's files. See `SyncRun.log_artifact`."""
-        return self._as_guest(lambda run: run.log_artifact(source, name))
+        return self._as_guest(lambda run: run.log_artifact(source, name, directory=directory))
 
     def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """Add or replace parameters. See `SyncRun.log_params`."""
-        self._as_guest(lambda run: run.log_params(params, mask_secrets=mask_secrets))
+        self._write(lambda metadata: metadata.log_params(self.id, params, mask_secrets=mask_secrets is not False))
 
-    def set_tags(self, tags: GivenTags) -> None:
+    def set_tags(self, tags: GivenTags, *, mask_secrets: bool | None = None) -> None:
         """Set tags of the run; None removes one. See `SyncRun.set_tags`."""
-        self._as_guest(lambda run: run.set_tags(tags))
+        self._as_guest(lambda run: run.set_tags(tags, mask_secrets=mask_secrets))
 
     def _step(self, given: int | None) -> int:
         if given is not None:
@@ -213,7 +213,17 @@ class LoggedRun:
             finally:
                 guest.leave()
 
-        return self._connection.call(visit)
+        return self._write(visit)
+
+    def _write(self, work: Callable[[Metadata], R]) -> R:
+        """Add to the run. Raises `NotFound` or `WrongState` if it is deleted, since `gc` would drop what is added."""
+
+        def checked(metadata: Metadata) -> R:
+            if is_deleted(current := metadata.get(self.id)):
+                raise WrongState(f"{current.label} is marked as deleted, so nothing was stored: restore it first")
+            return work(metadata)
+
+        return self._connection.call(checked)
 
     def logs(self) -> str:
         """Return the run's output and tracebacks. See `synod.logs`."""

@@ -21,6 +21,7 @@ from synod.metadata.assets.promotion_log import PromotionLog
 from synod.metadata.assets.references import LATEST, Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
 from synod.metadata.model import (
+    ARCHIVED,
     DRAFT,
     MODEL_TYPE,
     NAME_BYTES_MAX,
@@ -149,6 +150,8 @@ class AliasStore:
             raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
         if target.state in {PURGED, DRAFT}:
             raise WrongState(f"{target.label} is {target.state}")
+        if target.state == ARCHIVED:
+            txn.warnings.append(f"the alias {alias!r} now points at {target.label!r}, which is archived")
         return target
 
     async def write_alias(

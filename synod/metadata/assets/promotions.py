@@ -21,7 +21,7 @@ from synod.metadata.assets.models import ARCHIVED_PER_TRANSACTION, ModelStore
 from synod.metadata.assets.promotion_log import PromotionLog, decode_promotion
 from synod.metadata.assets.stages import ACTIVE_STAGES, NO_STAGE
 from synod.metadata.assets.versions import AssetStore
-from synod.metadata.model import NAME_BYTES_MAX, PURGED, Artifact, Asset, Promotion, Ref, now_ms
+from synod.metadata.model import ARCHIVED, NAME_BYTES_MAX, PURGED, Artifact, Asset, Promotion, Ref, now_ms
 from synod.metadata.model.arguments import as_int, one_of
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.storage.database import Database
@@ -109,7 +109,8 @@ class PromotionStore:
         Raises:
             AliasMoved: it does not point at ``if_current``, because another client has moved it.
             NotFound: it has never been set.
-            WrongState: it had no earlier target, that is purged or deleted, or an earlier release made the last move.
+            WrongState: it had no earlier target, that is archived, purged or deleted, or an earlier release made the
+                last move.
         """
         validate_pointer(name, stage)
         # Without this, the retry after a conflict would undo the other client's move.
@@ -180,6 +181,10 @@ class PromotionStore:
                     raise _no_rollback(f"the earlier target of {pointer.label!r}, {move.before}, is deleted") from None
                 if target.state == PURGED:
                     raise _no_rollback(f"the earlier target of {pointer.label!r}, {target.name}, is purged")
+                # A promotion to a stage may archive its predecessor, and the rollback undoes that too.
+                was_replaced = any(str(each.version) == target.version for each in move.changes)
+                if target.state == ARCHIVED and not was_replaced:
+                    raise _no_rollback(f"the earlier target of {pointer.label!r}, {target.name}, is archived")
                 return target, origins
         raise NotFound(f"{pointer.label!r} has never been set")
 

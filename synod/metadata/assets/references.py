@@ -228,7 +228,9 @@ class Resolver:
             return "; only MLflow's client reads such a URI: write NAME@VERSION or NAME@ALIAS"
         name, suffix = split_name(text)
         with suppress(NotFound):
-            if name and (last := (await self._assets.asset(name, at=revision)).last):
+            if name and (
+                last := await self._assets.latest_number(await self._assets.asset(name, at=revision), revision)
+            ):
                 command = (
                     "" if Version.parse_stored(suffix) else f"; to set the alias: synod md alias {text} {name}@{last}"
                 )

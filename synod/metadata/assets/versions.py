@@ -279,6 +279,21 @@ class AssetStore:
                     return found
         return None
 
+    async def latest_number(self, asset: Asset, revision: int) -> str:
+        """Return the number that ``NAME@latest`` has; empty if none. `Asset.last` may be archived or purged."""
+        latest = await self.newest(asset.id, {PUBLISHED}, revision) if asset.last_id else None
+        return "" if latest is None else latest.version
+
+    async def with_latest(self, revision: int) -> list[tuple[Asset, str]]:
+        """Return all assets, each with its `latest_number`."""
+        assets = await self.assets(at=revision)
+        last = await self.artifacts((each.last_id for each in assets if each.last_id), revision)
+        published = {each.id for each in last if each.state == PUBLISHED}
+        return [
+            (each, each.last if each.last_id in published else await self.latest_number(each, revision))
+            for each in assets
+        ]
+
     async def ensure_asset(self, txn: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:
         """Read or create an asset, and require that it is unchanged at commit."""
         item = await txn.get(self._keys.asset_name(name))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 """Raise it when a table or the meaning of a projection changes. A file of another format or release is emptied."""
 
 SCHEMA: Final = """

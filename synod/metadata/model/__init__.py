@@ -65,6 +65,12 @@ REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE, DATASET_REFERENCE_TYPE, 
 SPELLING_TAG_PREFIX: Final = RESERVED + "param."
 """Such a tag keeps the text in which MLflow's API received a numeric parameter."""
 
+REPLACED_TAG_PREFIX: Final = RESERVED + "replaced."
+"""Such a tag keeps the former values of a parameter."""
+
+SOURCE_NAME_PROPERTY: Final = RESERVED + "source_name"
+"""The custom property of a file that was logged under a name which may have been meant as a directory: its own name."""
+
 DELETED_PROPERTY: Final = "mlflow.deleted_time"
 """The custom property that marks an object as deleted until it is restored or garbage-collected."""
 
@@ -286,7 +292,7 @@ Ref = Artifact | Execution | Context | int | str
 
 
 class Asset(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A named series of versions. ``last`` is the newest published version, or empty if there is none."""
+    """A named series of versions. ``last`` is the last number given out, whose version may be archived or purged."""
 
     id: int
     name: str

@@ -19,7 +19,7 @@ import msgspec
 
 from replica.client import Range
 from replica.kv.operations import prefix_end
-from synod.metadata.model import NAME_BYTES_MAX
+from synod.metadata.model import NAME_BYTES_MAX, REPLACED_TAG_PREFIX
 from synod.metadata.model.arguments import storable_text, to_builtin, to_json_value
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.codec import encode
@@ -200,6 +200,13 @@ def _describe(value: Any) -> str:
         return storable_text(value if isinstance(value, str) else _ADDRESS.sub("", repr(value)))
     except Exception:  # noqa: BLE001 - a repr is the application's code, and must not end the training
         return f"<{type(value).__name__}>"
+
+
+def trace_replaced(before: Mapping[str, Any], after: Mapping[str, Any], tags: Mapping[str, str]) -> dict[str, str]:
+    """Return the tags that keep the former values of parameters, as one line of JSON each, the last one first."""
+    replaced = [name for name in after if name in before and encode(before[name]) != encode(after[name])]
+    lines = {REPLACED_TAG_PREFIX + name: json.dumps(before[name], ensure_ascii=False) for name in replaced}
+    return {tag: f"{line}\n{tags[tag]}" if tag in tags else line for tag, line in lines.items()}
 
 
 def batches(params: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

@@ -19,6 +19,8 @@ NUMBER_CHARACTERS_MAX: Final = 64
 _HASH: Final = re.compile(r"(?=.{7})[0-9]+e[0-9]+")
 """An abbreviated hash, such as that of a Git commit, that happens to spell a number."""
 
+_KINDS: Final = {"text": (str,), "number": (int, float), "flag": (bool,)}
+
 _MLFLOW_RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
@@ -55,6 +57,29 @@ def literals_of(name: str, params: Mapping[str, Any]) -> list[str]:
     if isinstance(value, list):  # it may have been logged as a tuple
         return [str(value), str(tuple(value)), json.dumps(value, ensure_ascii=False)]
     return ["None"] if value is None and name in params else []
+
+
+def param_part(name: str, part: str, params: Mapping[str, Any], tags: Mapping[str, str]) -> Any:
+    """Return a parameter as a query compares it. A list stands for its elements, and None is NULL.
+
+    Without a ``part``, text is the number that it spells, as YAML's ``1e-3`` is; ``stored`` leaves it as it is.
+    ``text``, ``number`` and ``flag`` serve tests of equality. For those, a value of another kind is an empty list: it
+    differs from every constant, whereas nothing is known of a missing one. For ``literal``, see `literals_of`.
+    """
+    value = params.get(name)
+    if part == "literal":
+        return literals_of(name, params)
+    if part == "stored" or name not in params:
+        return value
+    if part == "text":
+        value = logged_text(name, value, tags)
+    else:
+        value = list(map(_parse_text, value)) if isinstance(value, list) else _parse_text(value)
+    return value if not part or type(value) in {list, *_KINDS[part]} else []
+
+
+def _parse_text(value: Any) -> Any:
+    return parse_param(value) if isinstance(value, str) else value
 
 
 def may_be_literal(text: str) -> bool:

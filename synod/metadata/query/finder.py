@@ -11,7 +11,15 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
 from synod.metadata.backend import Backend
-from synod.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary, is_model_version
+from synod.metadata.model import (
+    DELETED_PROPERTY,
+    KINDS,
+    VERSION_TYPES,
+    AnyObject,
+    Kind,
+    MetricSummary,
+    is_model_version,
+)
 from synod.metadata.model.arguments import as_int, as_text, as_tuple, one_of
 from synod.metadata.model.errors import StaleRevision, UnknownProperty
 from synod.metadata.model.results import Page
@@ -36,7 +44,7 @@ from synod.metadata.query.suggestions import (
     warn_of_mlflow_terms,
     warn_of_unknown_names,
 )
-from synod.metadata.query.syntax import Field
+from synod.metadata.query.syntax import Condition, Field, conditions_in, conjuncts, join
 from synod.metadata.runs.scores.version_metrics import VersionMetrics, summaries_of_version
 
 LIMIT: Final = 100
@@ -66,6 +74,7 @@ class Finder:
         limit: int = LIMIT,
         page: str | None = None,
         at: int | None = None,
+        deleted: bool = False,
     ) -> Page:
         """Return a page of the objects that match a filter, of one type or of all types of a kind.
 
@@ -76,6 +85,7 @@ class Finder:
             limit: the page size.
             page: the ``next`` token of the previous page of the same query. All pages show the same revision.
             at: the revision to read; by default the newest.
+            deleted: include the runs that are marked as deleted. A filter that tests that mark includes them anyway.
 
         Raises:
             FilterError: the filter or order is invalid at ``position``, or no object of the type has the metric,
@@ -84,7 +94,15 @@ class Finder:
             StaleRevision: ``at`` or the page's revision has been compacted.
         """
         found, _ = await self._find_page(
-            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
+            type,
+            filter,
+            kind=kind,
+            order_by=order_by,
+            limit=limit,
+            page=page,
+            at=at,
+            every_metric=False,
+            deleted=deleted,
         )
         return found
 
@@ -98,10 +116,19 @@ class Finder:
         limit: int,
         page: str | None,
         at: int | None,
+        deleted: bool,
     ) -> Page:
         """Like `find`, and if nothing matches, warn of mistyped names. That costs reads, so `find` does not."""
         found, plan = await self._find_page(
-            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
+            type,
+            filter,
+            kind=kind,
+            order_by=order_by,
+            limit=limit,
+            page=page,
+            at=at,
+            every_metric=False,
+            deleted=deleted,
         )
         if not found.items:
             await warn_of_unknown_names(self._backend, plan)
@@ -156,14 +183,16 @@ class Finder:
         page: str | None,
         at: int | None,
         every_metric: bool,
+        deleted: bool = True,
     ) -> tuple[Page, QueryPlan]:
         limit = as_int(limit, "limit", least=1, most=LIMIT_MAX)
         type = None if type is None else as_text("a type", type)
         kind = None if kind is None else one_of(kind, "a kind", KINDS)
         order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
-        query = repr((type, as_text("a filter", filter), kind, order))
+        query = repr((type, as_text("a filter", filter), kind, order, deleted))
         token = decode_token(page, query, at)
         plan = await self._validate(type, kind, filter, order, token.revision if token is not None else at)
+        plan = plan if deleted else _without_deleted(plan)
         plan.every_metric = every_metric
         revision = plan.revision
         after = tuple(token.sort_key) if token is not None else None
@@ -241,3 +270,13 @@ class Finder:
         if plan.names("metrics"):
             plan.revision = await self._summaries.with_summaries(plan.revision, at)
         return plan
+
+
+def _without_deleted(plan: QueryPlan) -> QueryPlan:
+    """Return a plan that leaves out what is marked as deleted, if it can find runs and does not test that mark."""
+    mark = Field("custom", DELETED_PROPERTY)
+    tests_mark = any(each.field[:2] == mark[:2] for each in conditions_in(plan.node))
+    if tests_mark or all(each.kind != "execution" for each in plan.types):
+        return plan
+    node = join("AND", [*conjuncts(plan.node), Condition(mark, "IS NULL")])
+    return plan_query(plan.types, node, plan.revision, plan.orders)

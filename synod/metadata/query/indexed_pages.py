@@ -152,7 +152,7 @@ class IndexedPageScanner:
             summaries = await self._backend.summaries.summaries_at(ids, [field.key], revision)
             return [RelatedData(metrics=summaries[each]) for each in ids]
         name, tags = field.key if field.entity == "tags" else SPELLING_TAG_PREFIX + field.key, {}
-        if field.entity == "tags" or field.part:
+        if field.entity == "tags" or field.part == "text":
             items = await self._db.fetch_all([self._db.keys.tag(each, name) for each in ids], revision)
             tags = {each: {name: decode_tag(item) or ""} for each, item in zip(ids, items, strict=True) if item}
         params = await read_params(self._db, ids, revision, [field.key]) if field.entity == "params" else {}

@@ -13,10 +13,12 @@ from synod.metadata.model import RESERVED, RUN_TYPE, AnyObject, Context, MetricS
 from synod.metadata.model.arguments import as_text, as_tuple
 from synod.metadata.model.errors import FilterError, InvalidValue
 from synod.metadata.objects.properties import INDEXABLE_ATTRIBUTES, is_nan
-from synod.metadata.objects.spellings import literals_of, logged_text, may_be_literal
+from synod.metadata.objects.spellings import may_be_literal, param_part
 from synod.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
 from synod.metadata.query.like import literal_prefix
 from synod.metadata.query.syntax import (
+    LISTS,
+    NULLS,
     NUMERIC,
     Condition,
     Field,
@@ -114,7 +116,7 @@ class QueryPlan(msgspec.Struct):
     def needing_spellings(self, params: Mapping[int, Mapping[str, Any]]) -> list[int]:
         """Return the runs whose tags the filter needs, because it compares one of their numbers with text."""
         fields = {each.field for each in conditions_in(self.residual)}
-        names = {field.key for field in fields if field.entity == "params" and field.part}
+        names = {field.key for field in fields if (field.entity, field.part) == ("params", "text")}
         return [run for run, own in params.items() if any(type(own.get(name)) in {int, float} for name in names)]
 
     def value(self, obj: AnyObject, field: Field) -> Any:
@@ -209,11 +211,8 @@ def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]
                 return get_nested(obj.properties, field.key)
             case "custom":
                 return get_nested(obj.custom, field.key)
-            case "params" if field.part == "literal":
-                return literals_of(field.key, related.params)
             case "params":
-                param = related.params.get(field.key)
-                return logged_text(field.key, param, related.tags) if field.part else param
+                return param_part(field.key, field.part, related.params, related.tags)
             case "tags":
                 return related.tags.get(field.key)
             case "metrics":
@@ -253,7 +252,7 @@ def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -
         if field.entity == "metrics":
             return each._replace(field=resolve_best(field, types, source))
         if field.entity == "params":
-            return _by_logged_text(each)
+            return _by_kind_of_constant(each)
         if field.entity or field.key not in TIMES:
             return each
         stored = each._replace(field=field._replace(key=TIMES[field.key]))
@@ -262,24 +261,24 @@ def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -
     return None if node is None else map_conditions(node, change)
 
 
-def _by_logged_text(condition: Condition) -> Node:
-    """Direct the text constants of a condition at the parameter's text. Numbers are never ordered as text.
-
-    None and lists equal a constant that is their whole literal. Otherwise None is NULL and a list stands for its
-    elements, so that deleting by ``params.schedule != 'cosine'`` spares a run that logged None.
-    """
-    texts = tuple(each for each in condition.constants if isinstance(each, str))
-    others = tuple(each for each in condition.constants if not isinstance(each, str))
-    if not texts or condition.operator in {"<", "<=", ">", ">="}:
+def _by_kind_of_constant(condition: Condition) -> Node:
+    """Direct each constant of a condition at the matching `param_part`. Numbers are never ordered as text."""
+    field, operator = condition.field, condition.operator
+    if operator in NULLS:
         return condition
-    of_texts = condition._replace(value=texts) if others else condition
-    parts = ["text"]
-    if not condition.operator.endswith("LIKE") and any(map(may_be_literal, texts)):
-        parts.append("literal")
-    operands: list[Node] = [of_texts._replace(field=condition.field._replace(part=part)) for part in parts]
-    if others:
-        operands.append(condition._replace(value=others))
-    return join("OR" if condition.operator in {"=", "IN"} else "AND", operands)
+    if operator in {"<", "<=", ">", ">="}:
+        return condition._replace(field=field._replace(part="stored" if isinstance(condition.value, str) else ""))
+    by_part: dict[str, list[Any]] = {}
+    for each in condition.constants:
+        kind = "text" if isinstance(each, str) else "flag" if isinstance(each, bool) else "number"
+        by_part.setdefault(kind, []).append(each)
+    if not operator.endswith("LIKE") and any(map(may_be_literal, by_part.get("text", ()))):
+        by_part["literal"] = by_part["text"]
+    operands: list[Node] = [
+        condition._replace(field=field._replace(part=part), value=tuple(values) if operator in LISTS else values[0])
+        for part, values in by_part.items()
+    ]
+    return join("OR" if operator in {"=", "IN"} else "AND", operands)
 
 
 def resolve_best(field: Field, types: Sequence[TypeDef], source: str, signs: tuple[str, str] = ("", "")) -> Field:

@@ -87,7 +87,7 @@ def _warn_of_quoted_numbers(node: Node | None) -> None:
         if isinstance(each.value, str) and type(parse_param(each.value)) in {int, float}:
             logger.warning(
                 "the filter matches nothing, and %s %s %r compares only text: for numbers, write %s without quotes",
-                each.field,
+                each.field._replace(part=""),
                 each.operator,
                 each.value,
                 each.value,

@@ -19,7 +19,7 @@ class Field(NamedTuple):
     entity: str
     key: str
     part: str = ""
-    """The statistic, for a metric; ``text`` for a parameter as it was logged, ``literal`` for None or a list."""
+    """The statistic, for a metric; for a parameter, the form in which `param_part` returns it."""
     position: int = 0
 
     @property

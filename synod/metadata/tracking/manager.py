@@ -10,12 +10,12 @@ from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import Artifact, Context, Execution, Ref
 from synod.metadata.model.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
 from synod.metadata.model.errors import InvalidValue
-from synod.metadata.objects.params import put_params
+from synod.metadata.objects.params import put_params, read_params, trace_replaced
 from synod.metadata.objects.properties import validate_custom, validate_name
-from synod.metadata.objects.tags import GivenTags, convert_tags
+from synod.metadata.objects.tags import GivenTags, convert_tags, split_tags
 from synod.metadata.runs.lifecycle.records import Begin
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
-from synod.metadata.tracking.recorder import validate_params
+from synod.metadata.tracking.recorder import validate_params, validate_run_tags
 from synod.metadata.tracking.run import Run, run_config
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.starter import RunSpec
@@ -75,7 +75,7 @@ class RunManager:
             exit_timeout_s: how long the end of the block waits for an unreachable store (30 s) before it leaves the
                 result in the spool for ``synod md sync``.
             mask_secrets: store parameters such as ``hf_token`` as ``REDACTED``, with a warning; also secrets in
-                the output and the traceback.
+                tags, the output and the traceback.
             capture_output: keep what the process prints during the run. `synod.logs` reads it, and has the limits.
 
         Raises:
@@ -101,7 +101,7 @@ class RunManager:
             properties=dict(as_dict(properties, "properties")),
             custom=validate_custom(custom),
             parent=None if parent is None else run_id_of(parent),
-            tags=convert_tags(tags, logger.warning),
+            tags=validate_run_tags(tags, mask_secrets=mask_secrets),
             creation_times=[
                 (each.id, each.create_time_ms)
                 for each in (*(each for _, each in given), *contexts, parent)
@@ -151,7 +151,16 @@ class RunManager:
         return Run(self._backend, spec)
 
     async def log_params(self, ref: Ref, params: object, *, mask_secrets: bool = True) -> None:
-        """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
-        identity = id_of(ref)
+        """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`.
+
+        The tag ``synod.replaced.NAME`` keeps the values that were replaced.
+        """
+        identity, tags = id_of(ref), self._backend.tags
         await self._backend.types.expect_kind(identity, "execution")
-        await put_params(self._db, "log parameters", identity, validate_params(params, mask_secrets=mask_secrets))
+        given, revision = validate_params(params, mask_secrets=mask_secrets), await self._db.revision()
+        before = (await read_params(self._db, [identity], revision))[identity]
+        if trace_replaced(before, given, {}):
+            traces = trace_replaced(before, given, await tags.tags(identity, at=revision))
+            for batch in split_tags(convert_tags(traces, logger.warning)):
+                await tags.tag(identity, batch)
+        await put_params(self._db, "log parameters", identity, given)

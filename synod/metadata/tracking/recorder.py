@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import glob
 import os
+import posixpath
 import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping
@@ -26,10 +27,10 @@ from synod.metadata.maintenance.space.deleter import validate_keep_best, validat
 from synod.metadata.metrics.names import flatten_metric
 from synod.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from synod.metadata.metrics.series import STEP_MAX
-from synod.metadata.model import TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
-from synod.metadata.model.arguments import as_dict, as_text, id_of
+from synod.metadata.model import SOURCE_NAME_PROPERTY, TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
+from synod.metadata.model.arguments import as_dict, as_text, id_of, path_to_text, storable_text
 from synod.metadata.model.errors import InvalidValue
-from synod.metadata.objects.params import PARAMS_MAX, batches, flatten
+from synod.metadata.objects.params import PARAMS_MAX, batches, flatten, trace_replaced
 from synod.metadata.objects.properties import validate_custom
 from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
 from synod.metadata.runs.lifecycle.records import SCORES_FORMAT, Header
@@ -90,17 +91,24 @@ def validate_params(config: object, *, mask_secrets: bool = True) -> dict[str, A
     if problems:
         more = f"; and {len(problems) - PROBLEMS_SHOWN} more" if len(problems) > PROBLEMS_SHOWN else ""
         logger.warning("parameters: %s%s", "; ".join(problems[:PROBLEMS_SHOWN]), more)
-    return _mask_secrets(params) if mask_secrets else params
+    return _mask_secrets("parameters", params, logger.warning) if mask_secrets else params
 
 
-def _mask_secrets(params: dict[str, Any]) -> dict[str, Any]:
+def validate_run_tags(
+    tags: GivenTags | None, *, mask_secrets: bool, warn: Callable[[str], object] = logger.warning
+) -> dict[str, str | None]:
+    """Like `convert_tags`, and mask secrets as in parameters."""
+    converted = convert_tags(tags, warn)
+    return _mask_secrets("tags", converted, warn) if mask_secrets else converted
+
+
+def _mask_secrets(what: str, params: dict[str, Any], warn: Callable[[str], object]) -> dict[str, Any]:
     masked = {name: redact(name, value) for name, value in params.items()}
     if names := [name for name, value in params.items() if masked[name] is not value and masked[name] != value]:
-        logger.warning(
-            "parameters: secrets in %s%s are stored as %s. To store them as they are, pass mask_secrets=False",
-            ", ".join(map(repr, names[:PROBLEMS_SHOWN])),
-            f" and {len(names) - PROBLEMS_SHOWN} more" if len(names) > PROBLEMS_SHOWN else "",
-            REDACTED,
+        more = f" and {len(names) - PROBLEMS_SHOWN} more" if len(names) > PROBLEMS_SHOWN else ""
+        warn(
+            f"{what}: secrets in {', '.join(map(repr, names[:PROBLEMS_SHOWN]))}{more} are stored as {REDACTED}. "
+            "To store them as they are, pass mask_secrets=False"
         )
     return masked
 
@@ -151,6 +159,7 @@ class Recorder:
         self.read_revision: Callable[[], int | None] = lambda: None
         """Returns the store's current revision, or None if it does not answer at once."""
         self._file_time_ms = 0
+        self._traces: dict[str, str] = {}
         self._metric_names: set[str] = set()
         self._histogram_names: set[str] = set()
         self._warned: set[str] = set()
@@ -282,6 +291,7 @@ class Recorder:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
 
         Secrets such as ``hf_token`` are masked, unless ``mask_secrets`` is False here or at the start of the run.
+        The tag ``synod.replaced.NAME`` keeps the values that were replaced.
 
         Examples:
             >>> with synod.start_run() as run:
@@ -296,6 +306,10 @@ class Recorder:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
         if (count := len(self.logged_params.keys() | params.keys())) > PARAMS_MAX:
             raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
+        if traces := trace_replaced(self.logged_params, params, self._traces):
+            converted = convert_tags(traces, logger.debug)
+            self._traces |= {name: text or "" for name, text in converted.items()}
+            self._append_tags(converted)
         self.logged_params.update(params)
         for batch in batches(params):
             self.log.append(Params(batch))
@@ -314,10 +328,10 @@ class Recorder:
         time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
         self.log.append(Input(used, as_text("a role", role), time_ms, exact=isinstance(ref, Artifact)))
 
-    def set_tags(self, tags: GivenTags) -> None:
+    def set_tags(self, tags: GivenTags, *, mask_secrets: bool | None = None) -> None:
         """Set tags of the run; None removes one. Other values become text, as ``1`` becomes ``"1"``.
 
-        A list of names gives each the value ``"true"``.
+        A list of names gives each the value ``"true"``. Secrets are masked as in `log_params`.
         A value of more than 32 KiB is truncated, and a tag with an invalid name is left out, each with one warning.
 
         Examples:
@@ -326,7 +340,8 @@ class Recorder:
             >>> synod.get_run(run).tags["team"]
             'vision'
         """
-        self._append_tags(convert_tags(tags, lambda problem: self.warn_once(problem, problem)))
+        masked = self.config.mask_secrets if mask_secrets is None else mask_secrets
+        self._append_tags(validate_run_tags(tags, mask_secrets=masked, warn=lambda text: self.warn_once(text, text)))
 
     @cached_property
     def mask(self) -> Callable[[str], str]:
@@ -340,9 +355,12 @@ class Recorder:
         if text:
             rank = self.header.attempt.launch.rank if self.header.attempt else 0
             if rank and self.log.reader.kind == "worker":
-                self.set_tags({TRACEBACK_TAGS[1 + (rank - 1) % (len(TRACEBACK_TAGS) - 1)]: f"Rank {rank}: {text}"})
+                self.set_tags(
+                    {TRACEBACK_TAGS[1 + (rank - 1) % (len(TRACEBACK_TAGS) - 1)]: f"Rank {rank}: {text}"},
+                    mask_secrets=False,
+                )
             else:
-                self.set_tags({TRACEBACK_TAGS[0]: text})
+                self.set_tags({TRACEBACK_TAGS[0]: text}, mask_secrets=False)
 
     def attempt_tags(self, tags: Mapping[str, str | None]) -> None:
         """Append the validated tags of a new attempt, and remove the signal that ended the previous one."""
@@ -379,14 +397,19 @@ class Recorder:
         keep: int | None = None,
         pattern: str | None = None,
         *,
+        directory: str | None = None,
         background: bool = False,
     ) -> str | None:
         """The blocking half of `Run.log_artifact`."""
-        if name is None:
-            if not isinstance(source, str | os.PathLike):
-                raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
-            name = os.path.basename(os.path.abspath(source))
-        record = LoggedFile(validate_artifact_name(name), f"f-{uuid.uuid4().hex}")
+        own_name = os.path.basename(os.path.abspath(source)) if isinstance(source, str | os.PathLike) else None
+        if (name := own_name if name is None else name) is None:
+            raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
+        if directory is not None:
+            name = posixpath.join(as_text("a directory", path_to_text(directory)), validate_artifact_name(name))
+        last = posixpath.basename(validate_artifact_name(name))
+        may_be_directory = "." not in last and own_name not in {None, last} and keep is None and os.path.isfile(source)
+        properties = {SOURCE_NAME_PROPERTY: storable_text(own_name)} if may_be_directory else {}
+        record = LoggedFile(name, f"f-{uuid.uuid4().hex}", properties=properties)
         return self._file(source, record, keep, pattern, background=background)
 
     def store_model(

@@ -259,6 +259,7 @@ class Run:
         source: Any,
         name: str | None = None,
         *,
+        directory: str | None = None,
         keep: int | None = None,
         pattern: str | None = None,
         background: bool = False,
@@ -266,7 +267,10 @@ class Run:
         """Store a file, directory, bytes, figure or image, and publish it at once as an output of the run.
 
         Args:
-            name: a relative path such as ``plots/roc.png``; by default the file's own name.
+            name: a relative path such as ``plots/roc.png``; by default the file's own name. A name means the last
+                file that was logged under it. If it has no extension, an earlier file from another source gets
+                a name such as ``plots-roc.png``, unless you pass ``keep``.
+            directory: precedes the name, like the second argument of MLflow's ``log_artifact``.
             keep: then delete all but the run's last ``keep`` files of this name, as `AsyncMetadata.prune` does.
             pattern: a glob such as ``epoch-*.pt``, if ``keep`` counts files of different names.
             background: copy it to the spool and return None; a thread uploads it. `flush` and the end of the run wait
@@ -283,8 +287,8 @@ class Run:
             >>> synod.download(run, "reports/summary.txt").read_text()
             'all is well'
         """
-        store = self._recorder.store_artifact
-        return await self.published(await asyncio.to_thread(store, source, name, keep, pattern, background=background))
+        store = partial(self._recorder.store_artifact, directory=directory, background=background)
+        return await self.published(await asyncio.to_thread(store, source, name, keep, pattern))
 
     async def log_model(
         self,
@@ -379,7 +383,7 @@ class Run:
             await owner.upload_end(failing=True)
 
     async def finish(self, error: BaseException | int | None = None) -> None:
-        """End the run as leaving its block does. It takes what `SyncRun.finish` takes. A worker leaves the run as it is."""
+        """End the run, as `SyncRun.finish` does. A worker leaves the run as it is."""
         if self._must_complete(error):
             await self.complete()
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final, Protocol, get_args
+from typing import Any, Protocol, get_args
 
 from replica.client.errors import SynodError
 from synod.metadata.backend import Backend
@@ -21,8 +21,6 @@ from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.database import Database, reclaiming
 from synod.metadata.storage.file_paths import to_location
-
-PURGED_SHOWN: Final = 5
 
 
 class Search(Protocol):
@@ -50,13 +48,14 @@ class Deleter:
     ) -> Deletion:
         """Permanently delete a run, a context, or an artifact that is not a version, with its points and files.
 
-        A run takes the files and models that it logged with it; the versions of models are purged, with a warning
-        unless ``cascade`` is set. Its forks stay, and get a copy of the beginning that they share with it. Files that
-        cannot be removed now are reported, and left to `gc`. An interrupted call can be repeated.
+        A run takes the files that it logged with it. Its versions of models stay, unless ``cascade`` is set. Its forks
+        stay, and get a copy of the beginning that they share with it. Files that cannot be removed now are reported,
+        and left to `gc`. An interrupted call can be repeated.
 
         Args:
-            cascade: also delete a context's runs, traces and child contexts, a run's child runs, and declared outputs.
-                A child that was moved out of all its parent's experiments stays, and is listed in `Deletion.kept`.
+            cascade: also delete a context's runs, traces and child contexts, a run's child runs, and declared outputs,
+                and purge a run's versions. A child that was moved out of all its parent's experiments stays, and is
+                listed in `Deletion.kept`.
             keep: ``"used"`` spares the outputs that have an alias, a stage, or a consumer or dependant that stays.
                 ``"models"`` spares those and all models.
             refuse: ``"models"`` raises `Referenced` instead of purging or deleting a run's models, and ``"outputs"``
@@ -80,7 +79,7 @@ class Deleter:
             return [identity]
 
         policy = await default_policy(self._backend.db, storage_options) if remove_files else None
-        return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
+        return await delete_selection(self._backend, select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
 
     async def delete_all(
         self,
@@ -112,19 +111,7 @@ class Deleter:
             return [identity for identity in await matches(revision) if confirmed is None or identity in confirmed]
 
         policy = await default_policy(self._backend.db, storage_options) if remove_files else None
-        return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
-
-    async def _delete(self, select: Selector, scope: Scope, policy: Policy | None, *, dry_run: bool) -> Deletion:
-        report = await delete_selection(self._backend, select, scope, policy, dry_run=dry_run)
-        if report.purged and not (scope.cascade or dry_run):
-            shown, more = [*report.purged.values()][:PURGED_SHOWN], len(report.purged) - PURGED_SHOWN
-            logger.warning(
-                'the deletion has also purged %s%s. keep="models" (--keep models) spares versions, and refuse="models" '
-                "(--refuse models) deletes no run that has one",
-                ", ".join(map(repr, shown)),
-                f" and {more} more" if more > 0 else "",
-            )
-        return report
+        return await delete_selection(self._backend, select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
 
     async def prune(
         self,

@@ -288,7 +288,7 @@ class Planner:
 
     def _spare_used(self) -> None:
         """Take the artifacts that stay out of the plan. Each may need others to stay."""
-        pending = list(self._steps)
+        pending, spared_versions = list(self._steps), set[int]()
         while pending:
             step = self._steps.get(pending.pop())
             if step is None or not step.owners:
@@ -296,12 +296,25 @@ class Planner:
             node = step.node
             # A reference to a data set is shared by the runs of an experiment, and some may have been moved.
             may_stay = self._scope.keep != "nothing" or node.obj.type == DATASET_REFERENCE_TYPE
+            may_stay |= not spared_versions.isdisjoint(node.versions + node.neighbours(EdgeCode.DEPENDENTS))
             reasons = [f"{run}, which also produced it" for run in self._outside(node, EdgeCode.PRODUCERS)]
             if reasons := reasons + (self._users(node) if may_stay else []):
-                del self._steps[node.obj.id]
                 self._keep(node, f"is referenced by {', '.join(reasons[:3])}")
-                pending += node.neighbours(EdgeCode.DEPENDENCIES) + node.logged_models
+            elif self._needs_cascade(node):
+                self._keep(node, "is a version, which only a cascade purges")
+                spared_versions.add(node.obj.id)
+            else:
+                continue
+            del self._steps[node.obj.id]
+            pending += node.neighbours(EdgeCode.DEPENDENCIES) + node.logged_models
         self.kept = {identity: reason for identity, reason in self.kept.items() if identity not in self._steps}
+
+    def _needs_cascade(self, node: Node) -> bool:
+        """Return True for a version that outlives its run. One in use stays in the plan, to forbid the deletion."""
+        scope = self._scope
+        if not node.is_version or scope.cascade or scope.refuse == "models":
+            return False
+        return not (node.aliases or node.stage or self._outside(node, EdgeCode.CONSUMERS))
 
     async def _find_mounts(self) -> None:
         """Find the versions whose source, such as ``runs:/RUN/model``, names natively logged files.

@@ -59,6 +59,7 @@ DEFAULT_EXPERIMENT_NAME: Final = "Default"
 RUN_NAME: Final = "mlflow.run_name"
 """The name of a run that an earlier release imported without one, because its type has unique names."""
 RUN_NAME_TAG: Final = "mlflow.runName"
+USER_TAG: Final = "mlflow.user"
 CONTEXT_TAG: Final = "mlflow.data.context"
 SPELLING: Final = SPELLING_TAG_PREFIX
 
@@ -133,6 +134,11 @@ def to_run_info(run: Execution, experiments: Sequence[Context] = ()) -> RunInfo:
         artifact_uri=artifact_uri_of(run, experiments),
         lifecycle_stage=DELETED if is_deleted(run) else ACTIVE,
     )
+
+
+def native_user(run: Execution) -> str | None:
+    """Return the `USER_TAG` of a run from `start_run`, the only kind that records a command."""
+    return (_text(run.properties.get("user")) or None) if "command" in run.properties else None
 
 
 def run_fields(info: RunInfo, deleted_time: int = 0) -> dict[str, Any]:

@@ -52,6 +52,8 @@ class RunProjections:
             return Projection(name, (Aspect.EDGES,), partial(self._load_datasets, key))
         if key == RUN_NAME_TAG:
             return Projection(name, (Aspect.OBJECT,), self._load_names)
+        if key == mapping.USER_TAG:
+            return Projection(name, (Aspect.TAGS, Aspect.OBJECT), self._load_users)
         if key == PARENT_TAG:
             return Projection(name, (Aspect.TAGS, Aspect.EDGES), self._load_parents)
         return Projection(name, (Aspect.TAGS,), partial(self._load_tag, key))
@@ -88,6 +90,14 @@ class RunProjections:
 
     async def _load_tag(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
         return [None] * len(ids) if name.startswith(SPELLING) else await self._read_tag(name, ids, revision)
+
+    async def _load_users(self, ids: Sequence[int], revision: int) -> list[str | None]:
+        tags = await self._read_tag(mapping.USER_TAG, ids, revision)
+        runs = await self._backend.reader.read_stored(ids, revision)
+        return [
+            mapping.native_user(run) if tag is None and isinstance(run, Execution) else tag
+            for tag, run in zip(tags, runs, strict=True)
+        ]
 
     async def _load_parents(self, ids: Sequence[int], revision: int) -> list[str | None]:
         """Read the tag, or else the edge, which is all that a native run has."""

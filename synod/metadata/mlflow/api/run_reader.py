@@ -150,6 +150,8 @@ def _assemble(
                 inputs.dataset_inputs.append(DatasetInput(mapping.to_dataset(dataset), mapping.input_tags(role)))
     if run.name:
         tags[RUN_NAME_TAG] = run.name
+    if user := mapping.native_user(run):
+        tags.setdefault(mapping.USER_TAG, user)
     data = RunData(
         metrics,
         [

@@ -62,7 +62,9 @@ class ExperimentCopier:
             recorder.note_tags(theirs)
         if imported is None:
             recorder.note_equal_tags(tags, theirs, EXPERIMENT_TAG_CHARACTERS_MAX)
-        for key, value in target.changed_tags(label, imported, tags, theirs, EXPERIMENT_TAG_CHARACTERS_MAX):
+        for key, value in target.changed_tags(
+            label, imported, tags, theirs, EXPERIMENT_TAG_CHARACTERS_MAX, recorder=recorder
+        ):
             with target.skipping(f"{label}: the tag {key!r}"):
                 self._client.set_experiment_tag(copy, key, value)
                 recorder.note_tags({key: value})

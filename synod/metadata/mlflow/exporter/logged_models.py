@@ -179,7 +179,9 @@ class LoggedModelCopier:
             recorder.note_tags(dict(pairs))
 
         self._target.write_batch(
-            self._target.changed_tags(model.label, imported, tags, copy.tags, TAG_BYTES_MAX, kind="logged model's tag"),
+            self._target.changed_tags(
+                model.label, imported, tags, copy.tags, TAG_BYTES_MAX, recorder=recorder, kind="logged model's tag"
+            ),
             write,
             lambda pair: f"{model.label}: tags.{pair[0]}",
         )
@@ -230,7 +232,9 @@ class LoggedModelCopier:
 
     def _finalize(self, model: Artifact, copy: Any, status: str | None, imported: ImportedFields | None) -> bool:
         """Set a final status, and return True if that took a write."""
-        if status is None or not self._target.should_write(model.label, imported, "status", status, str(copy.status)):
+        if status is None or not self._target.should_write(
+            model.label, imported, "status", status, str(copy.status), is_exported=False
+        ):
             return False
         self._client.finalize_logged_model(copy.model_id, status)
         return True

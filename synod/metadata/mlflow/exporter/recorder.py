@@ -34,6 +34,10 @@ class Recorder:
         """Note tags, except those that no import reads."""
         self.note(_to_fields(tags))
 
+    def has_written(self, field: str, value: object) -> bool:
+        """Return True if an export has last given a field this value. Another one on the server is a colleague's."""
+        return self._record.has_value(field, value)
+
     def note_equal(self, field: str, ours: object, theirs: object) -> None:
         """Note a value that a copy has already, unless the record says so.
 

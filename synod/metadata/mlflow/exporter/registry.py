@@ -89,12 +89,12 @@ class RegistryCopier:
             recorder.note_equal_tags(to_dict(model.tags), copy.tags, MODEL_TAG_CHARACTERS_MAX)
             recorder.note_equal(DESCRIPTION_FIELD, model.description or None, copy.description)
         for key, value in target.changed_tags(
-            label, imported, to_dict(model.tags) | marks, copy.tags, MODEL_TAG_CHARACTERS_MAX
+            label, imported, to_dict(model.tags) | marks, copy.tags, MODEL_TAG_CHARACTERS_MAX, recorder=recorder
         ):
             with target.skipping(f"{label}: the tag {key!r}"):
                 client.set_registered_model_tag(name, key, value)
                 recorder.note_tags({key: value})
-        if self._should_describe(label, imported, model.description, copy):
+        if self._should_describe(label, imported, model.description, copy, recorder):
             with target.skipping(f"{label}: its description"):
                 client.update_registered_model(name, model.description)
                 recorder.note({DESCRIPTION_FIELD: model.description})
@@ -102,7 +102,10 @@ class RegistryCopier:
         numbers = self._copy_versions(name, versions, is_original=is_original)
         ids = {each.artifact.version: each.artifact.id for each in versions}
         _record_equal_aliases(recorder, model, copy, ids, numbers)
-        for alias in self._copy_aliases(model, copy, numbers, imported):
+        exported = {
+            each.alias for each in model.aliases if recorder.has_written(f"aliases.{each.alias}", ids.get(each.version))
+        }
+        for alias in self._copy_aliases(model, copy, numbers, imported, exported):
             recorder.note({f"aliases.{alias.alias}": ids[alias.version]})
             recorder.save()
 
@@ -128,13 +131,21 @@ class RegistryCopier:
         is_unwritten = fields <= self._read_imported(model, context).unwritten
         return is_unwritten and all(self._came_from_server("model_versions", each.artifact.id) for each in versions)
 
-    def _should_describe(self, label: str, imported: ImportedFields | None, text: str | None, copy: Any) -> bool:
+    def _should_describe(
+        self, label: str, imported: ImportedFields | None, text: str | None, copy: Any, recorder: Recorder
+    ) -> bool:
+        is_exported = recorder.has_written(DESCRIPTION_FIELD, text)
         return bool(text) and self._target.should_write(
-            label, imported, DESCRIPTION_FIELD, text, copy.description or None
+            label, imported, DESCRIPTION_FIELD, text, copy.description or None, is_exported=is_exported
         )
 
     def _copy_aliases(
-        self, model: RegisteredModel, copy: Any, numbers: Mapping[str, str], imported: ImportedFields | None
+        self,
+        model: RegisteredModel,
+        copy: Any,
+        numbers: Mapping[str, str],
+        imported: ImportedFields | None,
+        exported: set[str],
     ) -> Iterator[Alias]:
         """Set the aliases that differ, and yield each once the server has it."""
         label, target = f"the model {model.name!r}", self._target
@@ -146,7 +157,9 @@ class RegistryCopier:
                 note(f"the alias {alias!r}, whose version is not copied")
             elif (other := spellings.setdefault(target.collate(alias), alias)) != alias:
                 note(f"the alias {alias!r}, which MLflow's database takes for {other!r}")
-            elif target.should_write(label, imported, f"aliases.{alias}", number, theirs.get(alias)):
+            elif target.should_write(
+                label, imported, f"aliases.{alias}", number, theirs.get(alias), is_exported=alias in exported
+            ):
                 with target.skipping(f"{label}: the alias {alias!r}"):
                     self._set_alias(copy.name, alias, number, theirs.get(alias))
                     yield each
@@ -256,15 +269,18 @@ class RegistryCopier:
             recorder.note_equal_tags(tags, copy.tags, MODEL_TAG_CHARACTERS_MAX)
             recorder.note_equal(DESCRIPTION_FIELD, entity.description or None, copy.description)
         recorder.note_equal("current_stage", stage, copy.current_stage)
-        for key, value in target.changed_tags(label, imported, tags, copy.tags, MODEL_TAG_CHARACTERS_MAX):
+        for key, value in target.changed_tags(
+            label, imported, tags, copy.tags, MODEL_TAG_CHARACTERS_MAX, recorder=recorder
+        ):
             with target.skipping(f"{label}: the tag {key!r}"):
                 client.set_model_version_tag(copy.name, copy.version, key, value)
                 recorder.note_tags({key: value})
-        if self._should_describe(label, imported, entity.description, copy):
+        if self._should_describe(label, imported, entity.description, copy, recorder):
             with target.skipping(f"{label}: its description"):
                 client.update_model_version(copy.name, copy.version, entity.description)
                 recorder.note({DESCRIPTION_FIELD: entity.description})
-        if target.should_write(label, imported, "stage", stage, copy.current_stage):
+        is_exported = recorder.has_written("current_stage", stage)
+        if target.should_write(label, imported, "stage", stage, copy.current_stage, is_exported=is_exported):
             target.write_once(
                 lambda: client.transition_model_version_stage(copy.name, copy.version, stage),
                 lambda: client.get_model_version(copy.name, copy.version).current_stage == stage,

@@ -171,7 +171,7 @@ class RunCopier:
                 _note_equal(recorder, entity, tags, there)
             problems = target.report.problems
             self._copy_params(run, to_dict(entity.data.params), there, recorder)
-            written = self._copy_tags(run, tags, there, imported)
+            written = self._copy_tags(run, tags, there, imported, recorder)
             if PARENT_TAG in written:  # an import compares the parent's id in Synod
                 written[PARENT_TAG] = to_dict(entity.data.tags)[PARENT_TAG]
             _note_tags(recorder, written)
@@ -205,7 +205,7 @@ class RunCopier:
         ours, theirs = str(status), there.info.status
         if ours == theirs and end_time:
             ours, theirs = f"{ours} at {end_time}", f"{theirs} at {there.info.end_time}"
-        if not self._target.should_write(run.label, imported, "status", ours, theirs):
+        if not self._target.should_write(run.label, imported, "status", ours, theirs, is_exported=False):
             return {}
         if end_time:
             self._client.set_terminated(there.info.run_id, status, end_time)
@@ -233,9 +233,11 @@ class RunCopier:
         recorder.note_added(f"params.{key}" for key in self._log_pairs(run, there.info.run_id, "params", changed))
 
     def _copy_tags(
-        self, run: Execution, tags: dict[str, str], there: Any, imported: ImportedFields | None
+        self, run: Execution, tags: dict[str, str], there: Any, imported: ImportedFields | None, recorder: Recorder
     ) -> dict[str, str]:
-        changed = self._target.changed_tags(run.label, imported, tags, there.data.tags, TAG_CHARACTERS_MAX)
+        changed = self._target.changed_tags(
+            run.label, imported, tags, there.data.tags, TAG_CHARACTERS_MAX, recorder=recorder
+        )
         return self._log_pairs(run, there.info.run_id, "tags", [entities.RunTag(*each) for each in changed])
 
     def _log_pairs(self, run: Execution, copy: str, field: str, pairs: Sequence[Any]) -> dict[str, str]:

@@ -122,14 +122,19 @@ class TargetServer:
                 self.write_batch(items[: len(items) // 2], write, label)
                 self.write_batch(items[len(items) // 2 :], write, label)
 
-    def should_write(self, label: str, imported: ImportedFields | None, field: str, ours: Any, theirs: Any) -> bool:
-        """Return True if the server is to get a value. One that was only imported from it is listed instead."""
+    def should_write(
+        self, label: str, imported: ImportedFields | None, field: str, ours: Any, theirs: Any, *, is_exported: bool
+    ) -> bool:
+        """Return True if the server is to get a value. One that it has had, and changed since, is listed instead."""
         if ours == theirs:
+            return False
+        shown = "unset" if theirs is None else f"{theirs!r:.80}"
+        if is_exported:
+            self.report.left_alone.append(f"{label}: {field} was exported as {ours!r:.80}, and stays {shown} in MLflow")
             return False
         # Without a baseline, a value that the server lacks is as likely to be new here, and it overwrites nothing.
         if imported is None or field not in imported.unwritten or (theirs is None and not imported.revision):
             return True
-        shown = "unset" if theirs is None else f"{theirs!r:.80}"
         self.report.left_alone.append(f"{label}: {field} was imported as {ours!r:.80}, and stays {shown} in MLflow")
         return False
 
@@ -141,6 +146,7 @@ class TargetServer:
         theirs: Mapping[str, str],
         limit: int,
         *,
+        recorder: Recorder,
         kind: str = "tag",
     ) -> list[tuple[str, str]]:
         """Return the tags to set, fitted to the server."""
@@ -148,7 +154,14 @@ class TargetServer:
         return [
             (key, value)
             for key, value in tags.items()
-            if self.should_write(label, imported, f"tags.{key}", value, theirs.get(key))
+            if self.should_write(
+                label,
+                imported,
+                f"tags.{key}",
+                value,
+                theirs.get(key),
+                is_exported=recorder.has_written(f"tags.{key}", value),
+            )
         ]
 
     @contextmanager

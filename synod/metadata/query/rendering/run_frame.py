@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from importlib import import_module
@@ -53,7 +54,7 @@ def to_run_frame(rows: Sequence[RunRow], revision: int, extra: Mapping[str, list
         times = np.array([getattr(run, f"{name}_ms") for run in runs], "datetime64[ms]")
         columns[name] = pd.Series(times).dt.tz_localize("UTC")
     for name, values in _transpose([row.params for row in rows]):
-        columns[f"params.{name}"] = _series(values)
+        columns[f"params.{name}"] = _series(list(map(_hashable, values)))
     for name, values in _transpose([row.metrics for row in rows]):
         columns[f"metrics.{name}"] = np.array([np.nan if summary is None else summary.last for summary in values])
     for name, values in extra.items():
@@ -73,6 +74,13 @@ def to_run_frame(rows: Sequence[RunRow], revision: int, extra: Mapping[str, list
     frame.index = pd.Index([run.id for run in runs], dtype="int64", name="id")
     frame.attrs["revision"] = revision
     return frame
+
+
+def _hashable(param: Any) -> Any:
+    """Return a list as a tuple, and a dictionary as JSON, so that the frame can be grouped by it."""
+    if isinstance(param, list):
+        return tuple(map(_hashable, param))
+    return json.dumps(param, ensure_ascii=False, sort_keys=True) if isinstance(param, dict) else param
 
 
 def _is_mixed(column: Any) -> bool:

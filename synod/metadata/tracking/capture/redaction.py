@@ -1,4 +1,4 @@
-"""Redaction of secrets in a run's parameters, command line and output: by their name, form or value."""
+"""Redaction of secrets in a run's parameters, tags, command line and output: by their name, form or value."""
 
 from __future__ import annotations
 
@@ -11,12 +11,17 @@ REDACTED: Final = "REDACTED"
 _WORD_BOUNDARY: Final = re.compile(r"[\W_]+|(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 _SUFFIX: Final = r"(?:_?\d+|_value|_str|_string)?$"
 _SECRET_NAME: Final = re.compile(
-    r"(?:passwords?|passwd|passphrase|secrets?|credentials?|authorization|(?:db|user|smtp|sql)_(?:pass|pwd)"
+    r"(?:passwords?|passwd|passphrase|secrets?|credentials?|authorization"
+    r"|(?:db|database|user|smtp|sql|pg|postgres|redis|mongo|ftp|ssh|ldap|mail|proxy|https?|admin|root|login|auth|basic"
+    r"|registry|docker|git|mlflow|keystore)_(?:pass|pwd?)"
     r"|(?:api|access|secret|private|account|auth|app|license|signing|encryption|subscription|master|admin)_?keys?"
     r"|(?:wandb|openai|hf|anthropic|gemini|cohere|comet|neptune|kaggle|aws|azure|ssh)_?keys?"
     r"|(?:hf|hub|api|access|auth)_(?:token|key)_(?:read|write|ro|rw|prod|dev|test)"
     r"|(?:api|access|auth)_tokens|storage_options_key)" + _SUFFIX
 )
+_SHORT_PASSWORD_NAME: Final = re.compile(r"(?:^pass|(?:^|_)pwd?)" + _SUFFIX)
+_NO_PASSWORD: Final = re.compile(r"/.*|[A-Za-z]:\\.*|[\d.]{1,3}")
+"""Under such a name, a working directory or the number of a pass."""
 _TOKEN_NAME: Final = re.compile(r"(?:^|_|hf|hub|api|auth|access|session|refresh)token" + _SUFFIX)
 _VOCABULARY_NAME: Final = re.compile(
     r"(?:^|_)(?:[bes]o[sdi]|[es]ot|pad|padding|unk|unknown|oov|sep|separator|delimiter|cls|class|mask|blank|start|end|stop"
@@ -42,6 +47,8 @@ _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
 
 _URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
+# Git hosts take a token in place of the user. Other schemes have no secret there, as in ``abfs://container@account``.
+_URL_TOKEN: Final = re.compile(r"(https?://)[^\s:/?#@]+(?=(?::(?:x-oauth-basic)?)?@)", re.IGNORECASE)
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
     r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
@@ -51,7 +58,7 @@ _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
 _PRINTED_NAME: Final = re.compile(r"""(?<![\w.-])([\w.-]++)['"]?(?: *: +| += +| {2,}| *[│|] *)(?:(?:Basic|Bearer) )?""")
 _MAY_HAVE_SECRET: Final = re.compile(
-    r"token|key|secret|pass|pwd|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|sig=|signature="
+    r"token|key|secret|pass|pw|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|sig=|signature="
 )
 KNOWN_SECRET_CHARACTERS_MIN: Final = 8
 _LITERALS: Final = frozenset({"none", "null", "true", "false"})
@@ -69,7 +76,7 @@ def is_secret(name: str, value: object) -> bool:
         return not (is_count or (_WEIGHT_NAME.search(words) and _WEIGHT.fullmatch(str(value))))
     if not isinstance(value, str):
         return False  # a numeric token is an index into a vocabulary
-    if _SECRET_SECTION.search(name):
+    if _SECRET_SECTION.search(name) or (_SHORT_PASSWORD_NAME.search(words) and not _NO_PASSWORD.fullmatch(value)):
         return True
     if len(value) <= WORD_CHARACTERS_MAX and _WORD_NAME.search(words):
         return False
@@ -150,7 +157,9 @@ def _redact_text(text: str) -> str:
     """Mask passwords and signatures in URLs, well-known keys, and ``name=value`` as in a query, JSON or a ``repr``."""
     if not _MAY_HAVE_SECRET.search(text.casefold()):
         return text
-    return _redact_assignments(_ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text)), _ASSIGNED_NAME)
+    for credentials in (_URL_TOKEN, _URL_PASSWORD):
+        text = credentials.sub(rf"\1{REDACTED}", text)
+    return _redact_assignments(_ISSUED_KEY.sub(REDACTED, text), _ASSIGNED_NAME)
 
 
 def _redact_assignments(text: str, names: re.Pattern[str]) -> str:
@@ -163,7 +172,9 @@ def _redact_assignments(text: str, names: re.Pattern[str]) -> str:
             assert value is not None
             start, end = value.span(2 if value[1] else 0)
             # In a sentence such as "next token: cat", a short value is a word.
-            is_word = names is _PRINTED_NAME and name.lower() == "token" and end - start <= WORD_CHARACTERS_MAX
+            is_word = (
+                names is _PRINTED_NAME and name.lower() in {"token", "pass"} and end - start <= WORD_CHARACTERS_MAX
+            )
             if is_secret(name, text[start:end]) and not is_word:
                 parts += [text[copied:start], REDACTED]
                 copied = end

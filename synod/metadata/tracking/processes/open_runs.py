@@ -46,7 +46,7 @@ class OpenRuns:
         self._errors.pop(ended, None)
 
     def note_task_error(self, error: BaseException) -> None:
-        """Note that a task of a pool has raised. That is a crash for the runs that are open now, and for no later one."""
+        """Note that a task of a pool has raised. That is a crash for the runs that are open now."""
         # Only a summary is kept, because the exception's frames would keep a model alive.
         self._blame(RuntimeError(f"a task of its pool raised {_summarize(error)}"), self._parents.copy())
 
@@ -79,7 +79,7 @@ class OpenRuns:
 
 def _references(recorder: Recorder) -> set[int | str | None]:
     header = recorder.header
-    return {header.id, header.begin and header.begin.external_id}
+    return {header.id, header.begin.external_id if header.begin else None}
 
 
 def _summarize(error: BaseException) -> str:

@@ -8,17 +8,26 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from synod.metadata.assets.aliases import decode_change, decode_stamp
-from synod.metadata.assets.ordering import AliasChange, Stamp
+from synod.metadata.assets.ordering import AliasChange, Stamp, sort_outputs
 from synod.metadata.assets.references import LATEST
 from synod.metadata.backend import Backend
 from synod.metadata.legacy.guesses import guess_alias_change
-from synod.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
-from synod.metadata.model.errors import WrongState
+from synod.metadata.model import (
+    FILE_TYPE,
+    MODEL_TYPE,
+    PUBLISHED,
+    SOURCE_NAME_PROPERTY,
+    Artifact,
+    OutputPosition,
+    now_ms,
+)
+from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.runs.scores.later_values import move_notes
@@ -27,6 +36,7 @@ from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.artifacts.files import validate_artifact_name
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import LoggedFile, as_version, model_with_later_values
 
@@ -94,6 +104,8 @@ class OutputRegistrar:
         if is_version and aside and not aliases:
             is_version = await _is_best(backend, run, record, fields.get("position"), txn.revision)
         if not is_version:
+            if SOURCE_NAME_PROPERTY in record.properties and not aside:
+                await self._rename_hidden(backend, txn, run, record)
             await backend.models.write_output(txn, run, aside or name, None, **fields)
             return
         fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
@@ -111,6 +123,26 @@ class OutputRegistrar:
                 f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} was "
                 "deleted or renamed after it was logged. Delete this one too if it must not be served"
             )
+
+    async def _rename_hidden(self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile) -> None:
+        """Give a name of its own to the file from another source that a record would hide.
+
+        ``log_artifact(path, "plots")`` names a directory in MLflow, and a file here. A loop may also log each new
+        checkpoint as ``last``. So the name goes on meaning the last file, and the earlier one stays in view.
+        """
+        outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, txn.revision, Artifact)
+        namesakes = [each for each in sort_outputs(outputs) if (each.type, each.name) == (FILE_TYPE, record.name)]
+        source = namesakes[-1].custom.get(SOURCE_NAME_PROPERTY) if namesakes else None
+        if source in {None, record.properties[SOURCE_NAME_PROPERTY]}:
+            return
+        with suppress(InvalidValue, NotFound):  # the name is too long, or the file has just been deleted
+            name = validate_artifact_name(f"{record.name}-{source}")
+            hidden = await backend.assets.read_artifact(txn, namesakes[-1].id)
+            await backend.writer.replace(txn, hidden, msgspec.structs.replace(hidden, name=name))
+        self._shared.warn_once(
+            f"run {run}: {record.name!r} names the last file that was logged under it, and earlier ones are renamed to "
+            f"'{record.name}-FILE'. For a directory, pass directory={record.name!r}; to replace files, keep=1"
+        )
 
     def _own_change(self, header: Header, record: LoggedFile, arrival: int) -> tuple[AliasChange, int]:
         """Return when a record was logged, and the revision of this store that its process had seen, or 0."""

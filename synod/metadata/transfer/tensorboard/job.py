@@ -158,7 +158,9 @@ class _EarlierImports:
         if self._by_start is None:
             self._by_start, token = {}, None
             imported = f"custom.`{EVENTS_PROPERTY}` IS NOT NULL"
-            while page := await self._metadata.find(filter=imported, kind="execution", limit=1000, page=token):
+            while page := await self._metadata.find(
+                filter=imported, kind="execution", limit=1000, page=token, deleted=True
+            ):
                 for run in page:
                     self._by_start.setdefault(run.create_time_ms, []).append(run)
                 if not (token := page.next):

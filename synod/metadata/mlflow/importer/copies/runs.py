@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from synod.metadata.mlflow.api.entities import DELETED, Run
-from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING, STATES
+from synod.metadata.mlflow.api.mapping import RUN_NAME_TAG, SPELLING, STATES, USER_TAG
 from synod.metadata.mlflow.api.validation import TAG_CHARACTERS_MAX
 from synod.metadata.mlflow.importer.artifacts import ArtifactCopier
 from synod.metadata.mlflow.importer.baselines import Fields, Merge, select
@@ -21,8 +19,6 @@ from synod.metadata.model.errors import AlreadyExists
 from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.params import put_params
 from synod.metadata.objects.spellings import parse_param, spelling_of
-
-USER_TAG: Final = "mlflow.user"
 
 
 class RunCopyImporter:

@@ -1,0 +1,41 @@
+"""Verifies stored files for MLflow's clients, which check no digest."""
+
+from __future__ import annotations
+
+import threading
+from typing import Final
+
+from cachetools import TTLCache
+
+from synod.filestore.sources import Source
+from synod.metadata.assets.stored_files import hash_file, stat
+
+VERIFIED_FILES_MAX: Final = 100_000
+
+VERIFIED_FOR_S: Final = 3600.0
+"""A disk can damage a file without changing its times, so a result expires."""
+
+_CHANGE_FIELDS: Final = ("size", "mtime", "ETag", "etag", "LastModified", "last_modified")
+
+
+class DigestCache:
+    """The digests of files, each valid while the file's size and times stay the same. Thread-safe.
+
+    One download asks several times, and a client that has timed out on a large model asks again.
+    """
+
+    def __init__(self) -> None:
+        self._digests = TTLCache[tuple[str, str], str](VERIFIED_FILES_MAX, VERIFIED_FOR_S)
+        self._lock = threading.Lock()
+
+    def digest_of(self, source: Source) -> str:
+        """Return a file's digest. Blocks, and raises `ContentError`."""
+        info = stat(source)
+        key = source.uri, repr([info.get(field) for field in _CHANGE_FIELDS])
+        with self._lock:
+            digest = self._digests.get(key)
+        if digest is None:
+            digest = hash_file(source)
+            with self._lock:
+                self._digests[key] = digest
+        return digest
