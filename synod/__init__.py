@@ -99,6 +99,7 @@ if TYPE_CHECKING:
         Lineage,
         Load,
         LoggedRun,
+        LoggedVersion,
         Metadata,
         MetadataError,
         MetricSummary,
@@ -154,12 +155,16 @@ if TYPE_CHECKING:
         start_run,
         watch_promotions,
     )
+    from synod.metadata.api.versions import get_version, publish, versions
 
 __all__ = [
     "__version__",
     "start_run",
     "runs",
     "get_run",
+    "get_version",
+    "versions",
+    "publish",
     "set_alias",
     "promotions",
     "rollback",
@@ -174,6 +179,7 @@ __all__ = [
     "SyncRun",
     "Run",
     "LoggedRun",
+    "LoggedVersion",
     "Image",
     "Histogram",
     "Table",
@@ -278,6 +284,7 @@ __all__ = [
     "ContentError",
 ]
 
+_FUNCTION_MODULES = ("synod.metadata.api.fluent", "synod.metadata.api.versions")
 _MODULES = ("replica.client", "synod.metadata", "synod.datasets.content")
 
 # These need extras, so they are not in `__all__`: `from synod import *` must work without any.
@@ -288,7 +295,7 @@ def _import_name(name: str) -> object:
     if name in _DATA_TOOLS:
         return import_module(f"synod.{name}")
     if name in __all__:
-        for module in ("synod.metadata.api.fluent",) if name.islower() else _MODULES:
+        for module in _FUNCTION_MODULES if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from replica.client import Store
 from synod.metadata import Metadata
-from synod.metadata.api.fluent import _artifact_location, _is_disabled, _is_offline, _own_options, _with_connection
+from synod.metadata.api.connection import own_options, with_connection
+from synod.metadata.api.fluent import _artifact_location, _is_disabled, _is_offline
 from synod.metadata.api.guest import Guest, join_as_guest
 from synod.metadata.model import Execution, is_deleted
 from synod.metadata.runs.attempts.key_lookup import find_run
@@ -45,7 +46,7 @@ def join_evaluation(external_id: str, step: int, options: Mapping[str, Any]) -> 
     if _is_offline(options.get("offline")) or _is_disabled(options.get("disabled", False)):
         return None
     try:
-        return _with_connection(options.get("endpoints"), lambda store: _join(store, external_id, step, options))
+        return with_connection(options.get("endpoints"), lambda store: _join(store, external_id, step, options))
     except OUTAGE:
         return None
 
@@ -55,7 +56,7 @@ def _join(store: Store, external_id: str, step: int, options: Mapping[str, Any])
     settings = {
         name: options[name] for name in ("exit_timeout_s", "mask_secrets", "storage_options") if name in options
     }
-    config = run_config(_own_options(store.url), location=_artifact_location(options.get("artifacts")), **settings)
+    config = run_config(own_options(store.url), location=_artifact_location(options.get("artifacts")), **settings)
 
     found, _ = store.call(lambda inner: find_run(metadata._inner(inner).backend, external_id))
     if not isinstance(found, Execution) or is_deleted(found):

@@ -14,6 +14,7 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 """
 
 from synod.metadata.api.logged_run import LoggedRun
+from synod.metadata.api.logged_version import LoggedVersion
 from synod.metadata.assets.promotion_watch import PromotionWatch
 from synod.metadata.bulk_load import Load
 from synod.metadata.maintenance.space.reports import Deletion, Usage
@@ -112,6 +113,7 @@ __all__ = [
     "Run",
     "SyncRun",
     "LoggedRun",
+    "LoggedVersion",
     "Output",
     "Load",
     "SyncLoad",

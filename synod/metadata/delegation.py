@@ -27,12 +27,14 @@ def delegate(
     refs: Sequence[str] = (),
     ref_lists: Sequence[str] = (),
     destructive: bool = False,
+    of_run: bool = False,
 ) -> Callable[Concatenate[Any, P], R]:
     """Return a method, with the signature and docstring of ``method``, that calls it on the attribute at ``path``.
 
     ``refs`` names the parameters that take one reference to an object, and ``ref_lists`` those that take several. The
     facade's ``backend`` resolves any names among them to ids. All other arguments are passed on as they are.
     For a ``destructive`` method, a name that several objects share is an error, instead of meaning the newest.
+    With ``of_run``, a name means a run before a model.
     """
     bound = attrgetter(f"{path}.{method.__name__}")
     references = _locate_references(method, refs, ref_lists)
@@ -43,7 +45,7 @@ def delegate(
         async def identify(ref: Any) -> Any:
             if not needs_lookup(ref):
                 return ref
-            identity = await self.backend.resolver.identify(ref, kwargs.get("at"))
+            identity = await self.backend.resolver.identify(ref, kwargs.get("at"), prefer_run=of_run)
             if destructive:
                 await self.backend.resolver.require_unique(ref, identity)
             return identity

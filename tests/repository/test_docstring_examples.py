@@ -11,9 +11,11 @@ import synod
 from tests.support.trainings import stop_local_replica
 
 FUNCTIONS = "connect connect_async start_run runs get_run download set_alias promotions rollback watch_promotions"
+FUNCTIONS += " get_version versions publish"
 METHODS = {
     "SyncRun": "log log_metrics log_params log_artifact log_model set_tags finish",
     "LoggedRun": "models curves",
+    "LoggedVersion": "log_metrics",
     "Store": "put put_many get range delete add transaction txn watch lease lock election",
 }
 CALLS = [*FUNCTIONS.split(), *(f"{owner}.{name}" for owner, names in METHODS.items() for name in names.split())]

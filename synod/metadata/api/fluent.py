@@ -4,18 +4,25 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
-from replica.access.passwords import environment_token
 from replica.client import AsyncStore, Store
-from replica.client.options import OptionFields, Options, make_options
+from replica.client.options import OptionFields, make_options
 from replica.client.port import scheme_of
-from replica.client.store_choice import select_url, with_choice
-from synod.metadata.api.logged_run import Connection, LoggedRun, read_logs
+from synod.metadata.api.connection import (
+    Connection,
+    complete_options,
+    on_backend,
+    own_options,
+    resolve_url,
+    with_connection,
+)
+from synod.metadata.api.logged_run import LoggedRun, read_logs
+from synod.metadata.api.logged_version import LoggedVersion
 from synod.metadata.api.run_names import find_files
 from synod.metadata.assets.promotions import PROMOTIONS_MAX
 from synod.metadata.backend import Backend
@@ -28,7 +35,7 @@ from synod.metadata.objects.tags import GivenTags
 from synod.metadata.runs.attempts.key_lookup import external_id_for
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
-from synod.metadata.storage.database import PREFIX, select_prefix
+from synod.metadata.storage.database import PREFIX
 from synod.metadata.sync import Metadata, PromotionStream, SyncChanges
 from synod.metadata.sync_run import SyncRun
 from synod.metadata.tracking.artifacts.files import fetch_files
@@ -47,13 +54,11 @@ from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
 from synod.metadata.tracking.processes.worker import Participant
 from synod.metadata.tracking.recorder import validate_params, validate_run_tags
 from synod.metadata.tracking.run import Run, run_config
-from synod.metadata.tracking.settings import LOCAL_URL, local_store, logger
+from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.starter import RunSpec
 
 if TYPE_CHECKING:
     import pandas as pd
-
-R = TypeVar("R")
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
@@ -73,8 +78,8 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
         ...     store.put("message", "hello").revision
         1
     """
-    url = _url(url)
-    settings = make_options(_options(url, options))
+    url = resolve_url(url)
+    settings = make_options(complete_options(url, options))
     if scheme_of(str(url)) == "file":
         return FILE_STORES.connect(url, settings)
     return Store(url, settings)
@@ -92,42 +97,14 @@ def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> As
         >>> asyncio.run(main())
         2
     """
-    url = _url(url)
-    return AsyncStore(url, make_options(_options(url, options)))
+    url = resolve_url(url)
+    return AsyncStore(url, make_options(complete_options(url, options)))
 
 
 def environment_connection() -> tuple[str, OptionFields]:
     """Return the URL and the options that `connect` uses when it is given none."""
-    url = _url(None)
-    return url, _options(url, {})
-
-
-def _url(url: str | None) -> str:
-    found = url if url is not None else select_url(LOCAL_URL)
-    # Use an absolute path, so that workers and `synod md sync` find the same store from another environment.
-    return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
-
-
-def _options(url: str, given: OptionFields, *, connects: bool = True) -> OptionFields:
-    get = os.environ.get
-    options: OptionFields = {
-        "token": "" if given.get("user") else environment_token(),
-        "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
-        "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
-        "tls_key": get("SYNOD_TLS_KEY", ""),
-        **given,
-    }
-    return with_choice(url, options, connects=connects)
-
-
-def _own_options(url: str, *, connects: bool = True) -> Options:
-    """Return the options of the connections that these functions share."""
-    return make_options(_options(url, {"drain_s": 0.0}, connects=connects))
-
-
-def _with_connection(endpoints: str | None, work: Callable[[Store], R]) -> R:
-    url = _url(endpoints)
-    return CONNECTIONS.call(url, _own_options(url), work)
+    url = resolve_url(None)
+    return url, complete_options(url, {})
 
 
 def start_run(
@@ -136,11 +113,11 @@ def start_run(
     params: object = None,
     experiment: str | None = None,
     tags: GivenTags | None = None,
-    parent: SyncRun | Ref | str | None = None,
-    resume: Ref | str | None = None,
+    parent: SyncRun | LoggedRun | Ref | None = None,
+    resume: SyncRun | LoggedRun | Ref | None = None,
     step: int | None = None,
     key: str | int | None = None,
-    fork_from: SyncRun | Ref | str | None = None,
+    fork_from: SyncRun | LoggedRun | Ref | None = None,
     reopen: bool = False,
     rank: int | None = None,
     attempt: str | int | None = None,
@@ -166,12 +143,12 @@ def start_run(
         name: need not be unique.
         params: a mapping, dataclass, argparse namespace or plain class; nested values get dotted names.
         experiment: by default ``default``, and with ``parent`` or ``fork_from`` also the experiments of that run.
-        parent: the parent run.
-        resume: the id of a failed or cancelled run to continue instead. This takes the run from any process that has
-            it; to add an evaluation to a run, use `get_run`.
+        parent: the parent run, its id or its name.
+        resume: a failed or cancelled run to continue instead, its id or its name. This takes the run from any process
+            that has it; to add an evaluation to a run, use `get_run`.
         key: a name of your choice, such as a job id. The run of this experiment and parent with this key is resumed,
             or else created.
-        fork_from: a run, or its id. A new run starts from its ``step`` and is linked to it; it stays untouched.
+        fork_from: a run, its id or its name. A new run starts from its ``step``, and leaves it untouched.
         step: where a fork starts, or a resumed run continues: by default after its last step. The run's points from
             there on are hidden, and stay under their attempt (`AsyncMetadata.attempts`).
         rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
@@ -202,12 +179,12 @@ def start_run(
     if disabled := _is_disabled(disabled):  # an offline run without a spool, which refers to no other run or process
         offline, rank, capture_output, machine = True, 0, False, False
         resume = parent = fork_from = None
-    parent, fork_from = _unless_disabled(parent), _unless_disabled(fork_from)
+    parent_run, source, resumed = _to_reference(parent), _to_reference(fork_from), _to_reference(resume)
     location = _artifact_location(artifacts)
     step, run_tags = None if step is None else validate_step(step), validate_run_tags(tags, mask_secrets=mask_secrets)
     launch = detect_launch(os.environ, rank, attempt)
     context = DEFAULT_EXPERIMENT if experiment is None else validate_name("the name of an experiment", experiment)
-    continued: int | str | None = None if resume is None else run_id_of(resume)
+    continued: int | str | None = None if resume is None else run_id_of(resumed)
     if key is not None:
         key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
         continued = external_id_for(context, key)
@@ -228,18 +205,18 @@ def start_run(
         type=RUN_TYPE,
         **_name_fields(name),
         contexts=[context],
-        inherits_experiments=experiment is None and (parent is not None or fork_from is not None),
-        # A fork is a training of its own, which ``default`` keeps when its source's experiment is deleted.
-        default_is_implicit=experiment is None and parent is not None and fork_from is None,
-        parent=_parent_ref(parent),
+        inherits_experiments=experiment is None and (parent_run is not None or source is not None),
+        # A fork is a training of its own, which ``default`` keeps when its fork_from's experiment is deleted.
+        default_is_implicit=experiment is None and parent_run is not None and source is None,
+        parent=_parent_ref(parent_run),
         parent_external_id=_external_id(parent),
         parent_spool=parent._started._role.header.key if isinstance(parent, SyncRun) and not parent.id else "",
         tags=run_tags,
         properties=provenance(),
-        fork=None if fork_from is None else _describe_fork(fork_from, step or 0),
+        fork=None if source is None else _describe_fork(source, step or 0),
     )
-    url = _url(endpoints)
-    options = _own_options(url, connects=not (offline or disabled))
+    url = resolve_url(endpoints)
+    options = own_options(url, connects=not (offline or disabled))
     settings = {"offline": offline, "disabled": disabled, "location": location, "storage_options": storage_options}
     spec = RunSpec(
         begin=begin,
@@ -282,8 +259,10 @@ def _name_fields(name: str | None) -> dict[str, Any]:
     return {"name": None if name is None else validate_name("a name", name)}
 
 
-def _unless_disabled(run: SyncRun | Ref | str | None) -> SyncRun | Ref | str | None:
+def _to_reference(run: SyncRun | LoggedRun | Ref | None) -> Any:
     """Return None for a disabled run. It never reaches the store, so a run that refers to it would wait forever."""
+    if isinstance(run, LoggedRun):
+        return run.execution
     return None if isinstance(run, SyncRun) and run._started._spec.config.disabled else run
 
 
@@ -366,6 +345,7 @@ def runs(
     order_by: str | Sequence[str] | None = None,
     limit: int | None = None,
     columns: str | Iterable[str] | None = None,
+    at_best: Mapping[str, str] | None = None,
     deleted: bool = False,
     endpoints: str | None = None,
     prefix: str = PREFIX,
@@ -380,7 +360,9 @@ def runs(
         order_by: such as ``metrics.loss.min``, or ``-metrics.acc`` for descending order. By default the newest first.
         limit: return only the first runs.
         columns: read only these, such as ``["name", "params.lr"]``.
-        deleted: include the runs that were deleted through MLflow's API and can still be restored.
+        at_best: with ``{"val_loss": "min"}``, show each run's metrics at the step of that metric's best value, and
+            that ``step``. A metric without a point there is NaN. By default the best run is first.
+        deleted: include the runs that are marked as deleted, and can still be restored.
         endpoints: as for `connect`.
 
     Raises:
@@ -394,16 +376,16 @@ def runs(
         >>> synod.runs("sweep", order_by="-metrics.acc", limit=1)["params.lr"].tolist()
         [0.1]
     """
-    return _with_connection(
+    return with_connection(
         endpoints,
         lambda store: Metadata(store, prefix=prefix).runs(
-            experiment, filter, order_by=order_by, limit=limit, columns=columns, deleted=deleted
+            experiment, filter, order_by=order_by, limit=limit, columns=columns, at_best=at_best, deleted=deleted
         ),
     )
 
 
 def get_run(
-    run: str | Ref | SyncRun,
+    run: Ref | SyncRun | LoggedRun,
     *,
     experiment: str | None = None,
     endpoints: str | None = None,
@@ -426,13 +408,11 @@ def get_run(
         {'lr': 0.01}
     """
     run, endpoints, prefix = _locate(run, endpoints, prefix)
-    url = _url(endpoints)
-    connection = Connection(url, _own_options(url), select_prefix(prefix))
-    return LoggedRun(connection, run, experiment, storage_options)
+    return LoggedRun(Connection.to(endpoints, prefix), run, experiment, storage_options)
 
 
 def download(
-    ref: str | Ref | SyncRun,
+    ref: Ref | SyncRun | LoggedRun,
     name: str | None = None,
     *,
     target: str | os.PathLike[str] | None = None,
@@ -457,14 +437,14 @@ def download(
         'weights 2'
     """
     ref, endpoints, prefix = _locate(ref, endpoints, prefix)
-    artifact, options = _with_connection(
+    artifact, options = with_connection(
         endpoints, lambda store: find_files(Metadata(store, prefix=prefix), ref, name, storage_options)
     )
     return fetch_files(artifact, target, options)
 
 
 def logs(
-    run: str | Ref | SyncRun,
+    run: Ref | SyncRun | LoggedRun,
     *,
     endpoints: str | None = None,
     storage_options: Mapping[str, Any] | None = None,
@@ -494,11 +474,15 @@ def logs(
     """
     run, endpoints, prefix = _locate(run, endpoints, prefix)
 
-    return _with_connection(endpoints, lambda store: read_logs(Metadata(store, prefix=prefix), run, storage_options))
+    return with_connection(endpoints, lambda store: read_logs(Metadata(store, prefix=prefix), run, storage_options))
 
 
-def _locate(ref: str | Ref | SyncRun, endpoints: str | None, prefix: str) -> tuple[str | Ref, str | None, str]:
-    """Replace a live run by its id, and by default take its store and prefix."""
+def _locate(ref: Ref | SyncRun | LoggedRun, endpoints: str | None, prefix: str) -> tuple[str | Ref, str | None, str]:
+    """Replace a run by its id, and by default take the store and prefix of a run or a version."""
+    if endpoints is None and isinstance(ref, LoggedRun | LoggedVersion):
+        endpoints, prefix = ref._connection.url, ref._connection.prefix
+    if isinstance(ref, LoggedRun):
+        return ref.id, endpoints, prefix
     if not isinstance(ref, SyncRun):
         return ref, endpoints, prefix
     if endpoints is None:
@@ -507,15 +491,42 @@ def _locate(ref: str | Ref | SyncRun, endpoints: str | None, prefix: str) -> tup
     return ref.id or ref.execution, endpoints, prefix  # the latter explains that the run is not in the store yet
 
 
+@overload
 def set_alias(
-    alias: str, version: int | str | Artifact, *, endpoints: str | None = None, prefix: str = PREFIX
-) -> Artifact:
+    alias: str,
+    version: int | str | Artifact,
+    *,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> LoggedVersion: ...
+@overload
+def set_alias(
+    alias: str,
+    version: None,
+    *,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> None: ...
+def set_alias(
+    alias: str,
+    version: int | str | Artifact | None,
+    *,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> LoggedVersion | None:
     """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
 
     Args:
-        version: its number or id, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+        version: the version, its number or id, ``"classifier@2"``, or ``"classifier"`` for the latest. None removes
+            the alias.
+        if_current: change nothing unless the alias points at this version; with None, unless it is unset.
+        endpoints: as for `connect`; for a `LoggedVersion`, by default its own store and prefix.
 
     Raises:
+        AliasMoved: it does not point at ``if_current``.
         NotFound: there is no such version.
         InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
 
@@ -524,13 +535,16 @@ def set_alias(
         >>> synod.download("classifier@staging").read_text()
         'weights 1'
     """
+    if isinstance(version, LoggedVersion):
+        _, endpoints, prefix = _locate(version, endpoints, prefix)
 
-    async def move(store: AsyncStore) -> Artifact:
-        backend = Backend(store, prefix=prefix)
-        target = await backend.aliases.set_alias(alias, version)
-        return (await VersionMetrics(backend).with_metrics([target], backend.db.newest_revision))[0]
+    async def move(backend: Backend) -> list[Artifact]:
+        target = await backend.aliases.set_alias(alias, version, if_current)
+        return await VersionMetrics(backend).with_metrics([target] if target else [], backend.db.newest_revision)
 
-    return _with_connection(endpoints, lambda store: store.call(move))
+    connection = Connection.to(endpoints, prefix)
+    moved = connection.call(lambda metadata: on_backend(metadata, move))
+    return LoggedVersion._of(moved[0], connection) if moved else None
 
 
 def promotions(
@@ -555,7 +569,7 @@ def promotions(
         >>> [move.after_name for move in synod.promotions("classifier@production")]
         ['classifier@2', 'classifier@1']
     """
-    return _with_connection(
+    return with_connection(
         endpoints, lambda store: Metadata(store, prefix=prefix).promotions(name, stage=stage, limit=limit)
     )
 
@@ -578,7 +592,7 @@ def rollback(
     Raises:
         AliasMoved: it does not point at ``if_current``.
         NotFound: it has never been set.
-        WrongState: it has no earlier version to return to.
+        WrongState: it has no earlier version to return to, or that is archived or purged.
 
     Examples:
         >>> for number in (1, 2):
@@ -586,7 +600,7 @@ def rollback(
         >>> synod.rollback("classifier@canary").after_name
         'classifier@1'
     """
-    return _with_connection(
+    return with_connection(
         endpoints, lambda store: Metadata(store, prefix=prefix).rollback(name, stage=stage, if_current=if_current)
     )
 
@@ -613,8 +627,8 @@ def watch_promotions(
 
     @contextmanager
     def open_watch() -> Iterator[SyncChanges[Promotion]]:
-        url = _url(endpoints)
-        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, _own_options(url)) as store:
+        url = resolve_url(endpoints)
+        with (FILE_STORES.connect if scheme_of(url) == "file" else Store)(url, own_options(url)) as store:
             yield Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce)
 
     return PromotionStream(open_watch)

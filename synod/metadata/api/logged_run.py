@@ -4,31 +4,46 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from replica.client.options import Options
 from replica.extras import install_command
+from synod.metadata.api.connection import Connection, on_backend
 from synod.metadata.api.guest import join_as_guest
+from synod.metadata.api.logged_version import LoggedVersion
 from synod.metadata.api.run_names import find_files, find_run
 from synod.metadata.assets.media_names import parse_media_name
+from synod.metadata.backend import Backend
 from synod.metadata.metrics.names import flatten_metric, is_system_metric
 from synod.metadata.metrics.points import validate_step
-from synod.metadata.model import SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted, now_ms
+from synod.metadata.model import (
+    FILE_TYPE,
+    SPELLING_TAG_PREFIX,
+    Artifact,
+    Execution,
+    MetricSummary,
+    Ref,
+    is_deleted,
+    now_ms,
+)
 from synod.metadata.model.arguments import as_dict
 from synod.metadata.model.display import object_repr
 from synod.metadata.model.errors import MissingLibrary, NotFound, WrongState
 from synod.metadata.model.homes import choose_home
 from synod.metadata.model.results import Curves
+from synod.metadata.objects.params import nest
 from synod.metadata.objects.tags import GivenTags
 from synod.metadata.runs.attempts.media import TABLES_TAG, listed_tables
+from synod.metadata.runs.lifecycle.editing import rename_run
 from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.trash import set_run_deleted
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.sync import Metadata
 from synod.metadata.sync_run import SyncRun
 from synod.metadata.tracking.artifacts.files import fetch_files
 from synod.metadata.tracking.capture.logs import LogReader
-from synod.metadata.tracking.connections import CONNECTIONS
 from synod.metadata.tracking.links import find_console, run_url
 from synod.metadata.tracking.run import run_config
 
@@ -43,57 +58,127 @@ EXACT_FLOAT_MAX: Final = 2**53
 """A float rounds the integers above this."""
 
 
-class Connection(NamedTuple):
-    """How to reach a metadata store through the process's shared connections."""
-
-    url: str
-    options: Options
-    prefix: str
-
-    def call(self, work: Callable[[Metadata], R]) -> R:
-        return CONNECTIONS.call(self.url, self.options, lambda store: work(Metadata(store, prefix=self.prefix)))
+class _Snapshot(NamedTuple):
+    execution: Execution
+    experiment: str | None
+    params: dict[str, Any]
+    tags: dict[str, str]
+    summaries: dict[str, MetricSummary]
 
 
 class LoggedRun:
-    """What a run has logged, from `synod.get_run`. The attributes are as of that call; the methods read the store.
+    """A run from `synod.get_run`. Its name, state, parameters, tags and metrics are as of that call, or of the first
+    read after its own last change. The other members read the store.
 
-    An evaluation job adds its results with `log`, `log_metrics`, `log_artifact`, `log_params` and `set_tags`. Unlike
-    ``resume=``, they take the run from no process and leave its state alone, so its training may be running, or
-    complete.
+    An evaluation job adds its results with `log`, `log_metrics`, `log_artifact`, `log_model`, `log_params` and
+    `set_tags`. Unlike ``resume=``, they take the run from no process and leave its state alone, so its training may be
+    running, or complete. They raise `WrongState` or `NotFound` if the run is deleted.
 
     Attributes:
         id: the run's id.
         mlflow_id: its id in MLflow's API.
-        name: its name, if it has one.
-        state: such as ``COMPLETE``.
-        experiment: the name of its experiment, if it has one.
-        params: its parameters, by dotted name.
-        tags: its tags.
-        metrics: the last value of each metric.
-        summaries: the `MetricSummary` of each metric, with its extremes and their steps.
-        execution: its record, with its times, error and properties.
     """
 
     def __init__(
         self, connection: Connection, ref: str | Ref, experiment: str | None, storage_options: Mapping[str, Any] | None
     ) -> None:
         self._connection, self._storage_options = connection, storage_options
-        connection.call(lambda metadata: self._read(metadata, find_run(metadata, ref, experiment)))
+        self._known: _Snapshot | None = connection.call(lambda md: _read_snapshot(md, find_run(md, ref, experiment)))
+        self.id, self.mlflow_id = self.execution.id, self.execution.mlflow_id
 
-    def _read(self, metadata: Metadata, run: Execution) -> None:
-        self.execution, self.id, self.name, self.state = run, run.id, run.name, run.state
-        self.mlflow_id = run.mlflow_id
-        self.summaries = metadata.summaries([run])[run.id]
-        self.metrics = {name: summary.last for name, summary in self.summaries.items()}
-        revision = metadata.revision()
-        tags, contexts = metadata.tags(run, at=revision), metadata.contexts_of(run, at=revision)
-        self.params = metadata.params(run, at=revision)
-        self.tags = {name: text for name, text in tags.items() if not name.startswith(SPELLING_TAG_PREFIX)}
-        home = choose_home(contexts)
-        self.experiment = None if home is None else home.name
+    @property
+    def _snapshot(self) -> _Snapshot:
+        if self._known is None:
+            self._known = self._connection.call(lambda metadata: _read_snapshot(metadata, find_run(metadata, self.id)))
+        return self._known
+
+    @property
+    def execution(self) -> Execution:
+        """Its record, with its times, error and properties."""
+        return self._snapshot.execution
+
+    @property
+    def name(self) -> str | None:
+        """Its name, if it has one."""
+        return self.execution.name
+
+    @property
+    def state(self) -> str:
+        """``RUNNING``, ``COMPLETE``, ``FAILED`` or ``CANCELED``."""
+        return self.execution.state
+
+    @property
+    def is_deleted(self) -> bool:
+        """True if it is marked as deleted, and can be restored."""
+        return is_deleted(self.execution)
+
+    @property
+    def experiment(self) -> str | None:
+        """The name of its experiment, if it has one."""
+        return self._snapshot.experiment
+
+    @property
+    def params(self) -> dict[str, Any]:
+        """Its parameters, by dotted name."""
+        return self._snapshot.params
+
+    @property
+    def config(self) -> dict[str, Any]:
+        """Its parameters, nested again at the dots of their names."""
+        return nest(self.params)
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """Its tags."""
+        return self._snapshot.tags
+
+    @property
+    def metrics(self) -> dict[str, float]:
+        """The last value of each metric."""
+        return {name: summary.last for name, summary in self.summaries.items()}
+
+    @property
+    def summaries(self) -> dict[str, MetricSummary]:
+        """The summary of each metric, with its extremes and their steps."""
+        return self._snapshot.summaries
+
+    @property
+    def inputs(self) -> list[Artifact]:
+        """What it has used. A version is a `LoggedVersion`; a file has its ``digest``, and ``custom["path"]``."""
+        return self._neighbours(EdgeCode.INPUTS)
+
+    @property
+    def outputs(self) -> list[Artifact]:
+        """What it has published or declared, and its models. `files` has the rest."""
+        return [each for each in self._neighbours(EdgeCode.OUTPUTS) if each.type != FILE_TYPE]
+
+    def _neighbours(self, code: bytes) -> list[Artifact]:
+        async def read(backend: Backend) -> list[Artifact]:
+            revision = await backend.db.revision()
+            found = await backend.reader.neighbours(self.id, code, revision, Artifact)
+            return await VersionMetrics(backend).with_metrics(found, revision)
+
+        found = self._connection.call(lambda metadata: on_backend(metadata, read))
+        return [self._version(each) if each.asset else each for each in found]
+
+    @property
+    def parent(self) -> LoggedRun | None:
+        """Its parent run, if it has one."""
+        parent = self._connection.call(lambda metadata: metadata.parent_run(self.id))
+        return None if parent is None else LoggedRun(self._connection, parent, None, self._storage_options)
+
+    @property
+    def children(self) -> list[LoggedRun]:
+        """Its child runs, without those that are marked as deleted."""
+        children = self._connection.call(lambda metadata: metadata.child_runs(self.id))
+        active = [each for each in children if not is_deleted(each)]
+        return [LoggedRun(self._connection, each, None, self._storage_options) for each in active]
+
+    def _version(self, artifact: Artifact) -> LoggedVersion:
+        return LoggedVersion._of(artifact, self._connection, self._storage_options)
 
     def __repr__(self) -> str:
-        state = f"{self.state} (deleted)" if is_deleted(self.execution) else self.state
+        state = f"{self.state} (deleted)" if self.is_deleted else self.state
         return object_repr("LoggedRun", self.name or self.execution.label, self.id, state, self.metrics)
 
     @property
@@ -121,7 +206,7 @@ class LoggedRun:
             raise NotFound(f"{self.execution.label} has no metric {missing!r} (available: {known})")
         return curves
 
-    def models(self, name: str | None = None, *, order_by: str | None = None) -> list[Artifact]:
+    def models(self, name: str | None = None, *, order_by: str | None = None) -> list[LoggedVersion]:
         """Return the versions that the run has logged, each with its step and metrics.
 
         Args:
@@ -133,7 +218,8 @@ class LoggedRun:
             >>> best.step, best.metrics
             (2, {'loss': 0.5})
         """
-        return self._connection.call(lambda metadata: metadata.model_versions(name, run=self.id, order_by=order_by))
+        found = self._connection.call(lambda metadata: metadata.model_versions(name, run=self.id, order_by=order_by))
+        return list(map(self._version, found))
 
     def files(self) -> dict[str, Artifact]:
         """Return the files and directories that the run has logged, by name."""
@@ -169,7 +255,7 @@ class LoggedRun:
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
         """Add numbers to the run's curves, and wait until the store has them. Nested mappings get dotted names.
 
-        The default step is the run's last one. To score one version of a model, use `Metadata.log_metrics` on it.
+        The default step is the run's last one. To score one version of a model, use `LoggedVersion.log_metrics`.
 
         Raises:
             InvalidValue: a value is no number; nothing was added.
@@ -189,6 +275,21 @@ class LoggedRun:
         """Add a file, directory, bytes, figure or image to the run's files. See `SyncRun.log_artifact`."""
         return self._as_guest(lambda run: run.log_artifact(source, name, directory=directory))
 
+    def log_model(
+        self,
+        path: str | os.PathLike[str],
+        name: str,
+        *,
+        aliases: str | Iterable[str] = (),
+        properties: Mapping[str, Any] | None = None,
+        step: int | None = None,
+        metrics: Mapping[str, Any] | None = None,
+    ) -> LoggedVersion | None:
+        """Add the next version of a model to the run. It has only the ``metrics`` given. See `SyncRun.log_model`."""
+        return self._as_guest(
+            lambda run: run.log_model(path, name, aliases=aliases, properties=properties, step=step, metrics=metrics)
+        )
+
     def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """Add or replace parameters. See `SyncRun.log_params`."""
         self._write(lambda metadata: metadata.log_params(self.id, params, mask_secrets=mask_secrets is not False))
@@ -196,6 +297,33 @@ class LoggedRun:
     def set_tags(self, tags: GivenTags, *, mask_secrets: bool | None = None) -> None:
         """Set tags of the run; None removes one. See `SyncRun.set_tags`."""
         self._as_guest(lambda run: run.set_tags(tags, mask_secrets=mask_secrets))
+
+    def rename(self, name: str) -> None:
+        """Give the run another name."""
+        self._change(lambda metadata: on_backend(metadata, lambda backend: rename_run(backend, self.id, name)))
+
+    def move(self, experiment: str, *, children: bool = True) -> None:
+        """Move the run to an experiment, which is created if need be, with its models and by default its children."""
+        self._change(lambda metadata: metadata.move_run(self.id, experiment, children=children))
+
+    def delete(self) -> None:
+        """Mark the run as deleted, as the console does. Its children and its models' versions stay.
+
+        `restore` undoes that until ``synod md gc`` removes the run, after its grace period.
+        """
+        self._set_deleted(deleted=True)
+
+    def restore(self) -> None:
+        """Undo `delete`."""
+        self._set_deleted(deleted=False)
+
+    def _set_deleted(self, *, deleted: bool) -> None:
+        self._change(lambda md: on_backend(md, lambda backend: set_run_deleted(backend, self.id, deleted=deleted)))
+
+    def _change(self, work: Callable[[Metadata], R]) -> R:
+        result = self._connection.call(work)
+        self._known = None
+        return result
 
     def _step(self, given: int | None) -> int:
         if given is not None:
@@ -223,11 +351,18 @@ class LoggedRun:
                 raise WrongState(f"{current.label} is marked as deleted, so nothing was stored: restore it first")
             return work(metadata)
 
-        return self._connection.call(checked)
+        return self._change(checked)
 
     def logs(self) -> str:
         """Return the run's output and tracebacks. See `synod.logs`."""
         return self._connection.call(lambda metadata: read_logs(metadata, self.id, self._storage_options))
+
+
+def _read_snapshot(metadata: Metadata, run: Execution) -> _Snapshot:
+    summaries, revision = metadata.summaries([run])[run.id], metadata.revision()
+    tags, home = metadata.tags(run, at=revision), choose_home(metadata.contexts_of(run, at=revision))
+    shown = {name: text for name, text in tags.items() if not name.startswith(SPELLING_TAG_PREFIX)}
+    return _Snapshot(run, home.name if home else None, metadata.params(run, at=revision), shown, dict(summaries))
 
 
 def _flatten(values: Mapping[str, Any]) -> list[tuple[Any, Any]]:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from replica.client import AsyncStore
-from synod.metadata.assets.references import reject_bare_name
+from synod.metadata.api.connection import on_backend
+from synod.metadata.backend import Backend
 from synod.metadata.model import (
     ACTIVE_FILTER,
-    DELETED_FILTER,
     EXPERIMENT,
-    SERIAL_BITS,
     AnyObject,
     Artifact,
     Execution,
@@ -22,10 +21,9 @@ from synod.metadata.model import (
 from synod.metadata.model.arguments import as_text
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.query.filters import quote_text
+from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.sync import Metadata
 from synod.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
-
-NAMESAKES_SHOWN: Final = 5
 
 
 def find_run(metadata: Metadata, ref: str | Ref, experiment: str | None = None, *, at: int | None = None) -> Execution:
@@ -49,7 +47,8 @@ def find_run(metadata: Metadata, ref: str | Ref, experiment: str | None = None, 
             error.advice = "name one of its runs"
             raise error from None
     else:
-        named = _by_name(metadata, ref, as_text("the name of an experiment", experiment), at)
+        revision, within = at or metadata.revision(), as_text("the name of an experiment", experiment)
+        named = on_backend(metadata, lambda backend: backend.resolver.run_named(ref, revision, within))
         if named is None:
             raise NotFound(f"no run is called {ref!r} in an experiment {experiment!r}")
         found = named
@@ -65,17 +64,12 @@ def _producer_hint(metadata: Metadata, found: AnyObject, at: int | None) -> str:
 
 def find_object(metadata: Metadata, text: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
     """Like `Metadata.lookup`, but text that means nothing else may be the name of a run."""
-    try:
-        found = metadata.lookup(text, at=at)
-    except NotFound:
-        named = _by_name(metadata, text, None, at)
-        if named is None:
-            reject_bare_name(text, _experiment(metadata, text, at))
-            raise
-        return named
-    if prefer_run and not isinstance(found, Execution):  # a model is often named like its run
-        return _by_name(metadata, text, None, at) or found
-    return found
+
+    async def read(backend: Backend) -> AnyObject:
+        found = await backend.resolver.lookup_or_run(text, at=at, prefer_run=prefer_run)
+        return (await VersionMetrics(backend).with_metrics([found], at or backend.db.newest_revision))[0]
+
+    return on_backend(metadata, read)
 
 
 def _experiment(metadata: Metadata, name: str, at: int | None) -> AnyObject | None:
@@ -91,22 +85,6 @@ def hides_run(metadata: Metadata, text: str, found: AnyObject, *, at: int | None
         return False
     source = f"name = {quote_text(text)} AND {ACTIVE_FILTER}"
     return bool(metadata.find(None, source, kind="execution", limit=1, at=at))
-
-
-def _by_name(metadata: Metadata, name: str, experiment: str | None, at: int | None) -> AnyObject | None:
-    """Return the only run with a name. Deleted runs count only if there is no other."""
-    condition = f"name = {quote_text(name)}"
-    if experiment is not None:
-        condition += f" AND context = {quote_text(experiment)}"
-    for state in (ACTIVE_FILTER, DELETED_FILTER):
-        source = f"{condition} AND {state}"
-        found = metadata.find(None, source, kind="execution", order_by="-created", limit=NAMESAKES_SHOWN, at=at)
-        if len(found) > 1:
-            numbers = ", ".join(f"'#{run.id % (1 << SERIAL_BITS)}'" for run in found)
-            raise InvalidValue(f"several runs are called {name!r}; name one by its number (newest first: {numbers})")
-        if found:
-            return found[0]
-    return None
 
 
 def find_files(

@@ -97,11 +97,7 @@ class AliasStore:
             inputs.append(self._keys.object(id_of(ref)))
 
         async def build(txn: TransactionBuilder) -> Artifact | None:
-            if if_current is not ...:
-                item = await txn.get(self._keys.alias(alias))
-                current = None if item is None else int(item.value)
-                pin = await self._db.pins.pin(PointerName.parse(alias), txn.revision)
-                await self.require_target(txn, alias, name, pin.target if pin else current, if_current)
+            await self._compare(txn, alias, if_current)
             target = None if ref is None else await self._read_target(txn, alias, ref)
             await self.write_alias(txn, alias, None if target is None else target.id)
             return target
@@ -111,16 +107,31 @@ class AliasStore:
         if name and target is not None and target.asset and asset_name_of(target) != name:
             _logger.warning("the alias %r now points at %r, which is not a version of %r", alias, target.name, name)
 
-    async def set_alias(self, alias: str, version: Ref) -> Artifact:
+    async def _compare(self, txn: TransactionBuilder, alias: str, expected: Ref | EllipsisType | None) -> None:
+        """Make a transaction conditional on an alias's target, if one is given. Raises `AliasMoved`."""
+        if expected is not ...:
+            item = await txn.get(self._keys.alias(alias))
+            current = None if item is None else int(item.value)
+            pin = await self._db.pins.pin(PointerName.parse(alias), txn.revision)
+            await self.require_target(txn, alias, split_name(alias).asset, pin.target if pin else current, expected)
+
+    async def set_alias(
+        self, alias: str, version: Ref | None, if_current: Ref | EllipsisType | None = ...
+    ) -> Artifact | None:
         """See `synod.set_alias`."""
         model, word = split_name(as_text("an alias", alias))
         if not model:
             raise InvalidValue(f"an alias must begin with its model's name, as in 'net@production'; {alias!r} does not")
         validate_alias(f"{model}@{validate_word(word)}")
+        if version is None:
+            await self._assets.asset(model)  # with a misspelled name, the alias would seem to be gone
+            await self.alias(alias, None, if_current=if_current)
+            return None
 
         async def build(txn: TransactionBuilder) -> Artifact:
             if Version.parse_stored(str(version)) and await txn.peek(self._keys.asset_name(model)) is None:
                 raise NotFound(f"no model is called {model!r}")
+            await self._compare(txn, alias, if_current)
             target = await self._read_target(txn, alias, version if isinstance(version, Artifact) else str(version))
             if asset_name_of(target) != model:
                 raise InvalidValue(f"{target.label} is not a version of {model!r}")

@@ -173,7 +173,7 @@ class ContentStore:
         """Create a draft, and record the run inside which that happens: its inputs may have gone into the draft."""
         draft = await self._assets.create_draft(kind, name, of, **fields)
         if draft.type in PUBLISHED_TYPES and (run := enclosing_run()) is not None:
-            await self._tags.tag(draft, {PUBLISHED_IN_TAG: run})
+            await self._tags.tag(draft, {PUBLISHED_IN_TAG: run.key})
         return draft
 
     async def _latest(self, kind: AssetKind, name: str, revision: int) -> Artifact | None:

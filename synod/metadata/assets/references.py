@@ -33,12 +33,13 @@ from synod.metadata.model.identifiers import is_external_run_id, padded_native_i
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.keys import type_number, validate_text
+from synod.metadata.storage.keys import EdgeCode, type_number, validate_text
 from synod.metadata.storage.pin_records import PointerName
 
 LATEST: Final = "latest"
 
 NAMESAKES_SHOWN: Final = 10
+RUNS_SHOWN: Final = 5
 
 
 def reject_bare_name(text: str, experiment: AnyObject | None) -> None:
@@ -141,7 +142,41 @@ class Resolver:
         facts += [f"in {each.name!r}" for each in await self._reader.contexts_of(namesake, at=revision)]
         return f"{namesake.id} ({', '.join(facts)})"
 
-    async def identify(self, ref: Ref, at: int | None = None) -> int:
+    async def run_named(self, name: str, revision: int, experiment: str | None = None) -> Execution | None:
+        """Return the only run with a name. Deleted runs count only if there is no other. Raises `InvalidValue`."""
+        if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX:
+            return None
+        ids = await self._reader.ids_by_name(await self._types.types_at(revision, "execution"), [name], revision)
+        if experiment is not None:
+            context = await self._printed(f"{EXPERIMENT}:{experiment}", revision)
+            contexts = await self._reader.neighbour_ids(list(ids), EdgeCode.CONTEXTS, revision)
+            ids = {each for each in ids if context and context.name == experiment and context.id in contexts[each]}
+        found = await self._reader.objects_at(ids, revision)
+        runs = [each for each in found if isinstance(each, Execution) and each.name == name]
+        runs = sorted([each for each in runs if not is_deleted(each)] or runs, key=lambda each: -each.created)
+        if len(runs) > 1:
+            numbers = ", ".join(f"'#{run.id % (1 << SERIAL_BITS)}'" for run in runs[:RUNS_SHOWN])
+            raise InvalidValue(f"several runs are called {name!r}; name one by its number (newest first: {numbers})")
+        return runs[0] if runs else None
+
+    async def lookup_or_run(self, text: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
+        """Like `lookup`, but text that means nothing else may be the name of a run.
+
+        With ``prefer_run``, a run also comes before other objects: a model is often named like its run.
+        """
+        try:
+            found = await self.lookup(text, at=at)
+        except NotFound:
+            revision = await self._db.at(at)
+            if (run := await self.run_named(text, revision)) is None:
+                reject_bare_name(text, await self._printed(f"{EXPERIMENT}:{text}", revision))
+                raise
+            return run
+        if prefer_run and not isinstance(found, Execution):
+            return await self.run_named(text, await self._db.at(at)) or found
+        return found
+
+    async def identify(self, ref: Ref, at: int | None = None, *, prefer_run: bool = False) -> int:
         """Return the id for any reference. An object or a full id needs no request. Raises `NotFound` for text."""
         if not needs_lookup(ref):
             return id_of(ref)
@@ -154,10 +189,7 @@ class Resolver:
                 return id_of(run or int(text))
             # A run's id comes before a model that is named after it.
             run = await self._by_run_id(text, await self._db.at(at)) if is_external_run_id(text) else None
-            return (run or await self.lookup(str(ref), at=at)).id
-        except NotFound:
-            reject_bare_name(str(ref), await self._printed(f"{EXPERIMENT}:{ref}", await self._db.at(at)))
-            raise
+            return (run or await self.lookup_or_run(str(ref), at=at, prefer_run=prefer_run)).id
         except StaleRevision:  # histories reach further back than revisions, and numbers never change
             if at is None or not (NUMBER.fullmatch(text) or is_external_run_id(text)):
                 raise

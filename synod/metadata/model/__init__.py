@@ -49,7 +49,7 @@ FILE_TYPE: Final = RESERVED + "file"
 """The type of the files and directories that a run logs."""
 
 DATASET_REFERENCE_TYPE: Final = RESERVED + "dataset_reference"
-"""The type of the data sets that a run logs as inputs through MLflow's API."""
+"""The type of the data sets that a run logs as inputs without publishing them, also through MLflow's API."""
 
 MODEL_TYPE: Final = RESERVED + "model"
 

@@ -71,18 +71,18 @@ def needs_lookup(ref: object) -> bool:
 
 
 def run_id_of(ref: Ref) -> int | str:
-    """Return a run's id, or if only the store knows that, ``#number`` or MLflow's id. Raises `InvalidValue`."""
+    """Return a run's id, or if only the store knows that, ``#number``, MLflow's id or its name."""
     if not needs_lookup(ref):
         return id_of(ref)
     text = str(ref).strip().lower()
     if match := NUMBER.fullmatch(text):
         return f"#{match[1]}"
-    if not is_external_run_id(text):
-        raise InvalidValue(
-            f"{str(ref)[:80]!r} is not the id of a run, which is a number or 32 hexadecimal digits. To resume by a "
-            "name of your choice, use start_run(key=...)"
-        )
-    return text
+    return text if is_external_run_id(text) else str(ref)
+
+
+def is_name_or_number(run: int | str | None) -> bool:
+    """Return True for a result of `run_id_of` that must be looked up before a spool can record it."""
+    return isinstance(run, str) and not is_external_run_id(run)
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, NamedTuple
 
 from synod.metadata.model import DATASET_REFERENCE_TYPE, MODEL_TYPE, RESERVED, AnyObject, Artifact, Execution
 
@@ -22,7 +22,20 @@ PUBLISHED_IN_TAG: Final = RESERVED + "published_in"
 PUBLISHED_TYPES: Final = (RESERVED + "dataset", MODEL_TYPE)
 """The types of the versions that get that tag."""
 
-_OPEN_RUNS: Final = ContextVar[tuple[Callable[[], str | None], ...]]("open runs", default=())
+
+class EnclosingRun(NamedTuple):
+    """A run inside which something is published."""
+
+    key: str
+    """Its `run_key`."""
+    id: int
+    """0 until it has reached its store."""
+    url: str
+    """That of its store; empty if the run is disabled."""
+    prefix: str
+
+
+_OPEN_RUNS: Final = ContextVar[tuple[Callable[[], EnclosingRun | None], ...]]("open runs", default=())
 
 
 def is_data_version(obj: AnyObject) -> bool:
@@ -57,11 +70,11 @@ def run_key(run: Execution) -> str:
     return run.external_id or f"{run.type}:{run.create_time_ms}"
 
 
-def enter_run(key: Callable[[], str | None]) -> None:
-    """Note that the calling thread or task is inside a run. ``key`` returns its `run_key`, or None after its end."""
-    _OPEN_RUNS.set((*(each for each in _OPEN_RUNS.get() if each() is not None), key))
+def enter_run(find: Callable[[], EnclosingRun | None]) -> None:
+    """Note that the calling thread or task is inside a run. ``find`` returns that, or None after its end."""
+    _OPEN_RUNS.set((*(each for each in _OPEN_RUNS.get() if each() is not None), find))
 
 
-def enclosing_run() -> str | None:
-    """Return the `run_key` of the innermost open run that the calling thread or task has started."""
-    return next(filter(None, (key() for key in reversed(_OPEN_RUNS.get()))), None)
+def enclosing_run() -> EnclosingRun | None:
+    """Return the innermost open run that the calling thread or task has started."""
+    return next(filter(None, (find() for find in reversed(_OPEN_RUNS.get()))), None)

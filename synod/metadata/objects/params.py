@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import copy
 import dataclasses
 import datetime as dt
 import enum
@@ -202,11 +203,26 @@ def _describe(value: Any) -> str:
         return f"<{type(value).__name__}>"
 
 
-def trace_replaced(before: Mapping[str, Any], after: Mapping[str, Any], tags: Mapping[str, str]) -> dict[str, str]:
+def nest(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Undo `flatten`. Beside a parameter ``a``, one called ``a.b`` keeps that name."""
+    config: dict[str, Any] = {}
+    for name, value in params.items():
+        level, parts = config, name.split(".")
+        for depth in range(1, len(parts) + 1):
+            if ".".join(parts[:depth]) in params:
+                level[".".join(parts[depth - 1 :])] = copy.deepcopy(value)
+                break
+            level = level.setdefault(parts[depth - 1], {})
+    return config
+
+
+def trace_replaced(
+    before: Mapping[str, Any], after: Mapping[str, Any], tags: Mapping[str, str | None]
+) -> dict[str, str]:
     """Return the tags that keep the former values of parameters, as one line of JSON each, the last one first."""
     replaced = [name for name in after if name in before and encode(before[name]) != encode(after[name])]
     lines = {REPLACED_TAG_PREFIX + name: json.dumps(before[name], ensure_ascii=False) for name in replaced}
-    return {tag: f"{line}\n{tags[tag]}" if tag in tags else line for tag, line in lines.items()}
+    return {tag: f"{line}\n{tags[tag]}" if tags.get(tag) else line for tag, line in lines.items()}
 
 
 def batches(params: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

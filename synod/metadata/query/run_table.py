@@ -19,6 +19,7 @@ from synod.metadata.model.arguments import as_int, as_text, as_tuple
 from synod.metadata.model.errors import FilterError, NotFound, logger
 from synod.metadata.model.homes import rank_homes
 from synod.metadata.objects.spellings import TextColumns
+from synod.metadata.query.best_steps import BestStep
 from synod.metadata.query.candidates import CandidateScanner
 from synod.metadata.query.evaluator import compile_filter
 from synod.metadata.query.finder import Finder
@@ -76,6 +77,7 @@ class RunTableReader:
         order_by: str | Sequence[str] | None = None,
         limit: int | None = None,
         columns: str | Iterable[str] | None = None,
+        at_best: Mapping[str, str] | None = None,
         deleted: bool = False,
         at: int | None = None,
     ) -> pd.DataFrame:
@@ -92,6 +94,8 @@ class RunTableReader:
                 A statistic that it names becomes a column.
             limit: return only the first runs; by default all.
             columns: read only these, such as ``["name", "params.lr", "metrics.loss.min"]``.
+            at_best: with ``{"val_loss": "min"}``, show each run's metrics at the step of that metric's best value, and
+                that ``step``. A metric without a point there is NaN. By default the best run is first.
             deleted: include the runs that were deleted through MLflow's API and can still be restored.
 
         Raises:
@@ -101,36 +105,53 @@ class RunTableReader:
         """
         names = None if experiment is None else _texts(experiment, "the name of an experiment")
         order = [] if order_by is None else _texts(order_by, "a field of an order")
+        best = None if at_best is None else BestStep.parse(at_best)
         chosen = None if columns is None else _texts(columns, "the name of a column")
         limit = None if limit is None else as_int(limit, "limit", least=1)
         await asyncio.to_thread(require_pandas)  # its import would stall the heartbeats of runs on this loop
         revision = await self._backend.summaries.with_summaries(await self._db.at(at), at)
         source = as_text("a filter", filter)
-        plan = await self._finder.build_plan(None, "execution", source, order or NEWEST_FIRST, revision)
         sorted_metrics = [each.removeprefix("-") for each in order if parse_order(each).field.entity == "metrics"]
+        order = order or ([best.order] if best else [])
+        plan = await self._finder.build_plan(None, "execution", source, order or NEWEST_FIRST, revision)
+        if best:
+            best.check(plan)
         fields = _parse_columns(sorted_metrics if chosen is None else chosen, plan.types)
         wanted = None if chosen is None else fields
         experiments = None if names is None else await self._experiments(names, revision, warn=not deleted)
-        runs_as_find = bool(limit or plan.lookup or plan.needs_contexts or self._has_partial_index(plan))
-        if not runs_as_find:
-            plan.possible = await self._few_candidates(plan, experiments)
-        if experiments == {}:
-            rows = []
-        elif runs_as_find or plan.possible is not None:
-            runs = await self._find(_restrict(plan, experiments, deleted=deleted), order, limit)
-            rows = await self._rows_of(runs, plan, experiments, wanted)
-        else:
-            rows = await self._scan(plan, experiments, wanted, deleted=deleted)
-            await check_order(self._backend, plan, [row.run for row in rows], order)
+        rows = await self._read_rows(plan, experiments, wanted, order=order, limit=limit, deleted=deleted)
         if not rows:
             await warn_of_unknown_names(self._backend, plan)
-        frame = await asyncio.to_thread(_to_frame, rows, revision, fields)
+        steps = await best.apply(self._backend, rows, revision) if best else None
+        frame = await asyncio.to_thread(_to_frame, rows, revision, fields, steps)
         if chosen is None:
             return frame
         for name, field in fields.items():
             if rows and frame[name].isna().all():
                 await check_field(self._backend, plan, field, name)
-        return frame.reindex(columns=chosen)
+        return frame.reindex(columns=chosen if steps is None or "step" in chosen else [*chosen, "step"])
+
+    async def _read_rows(
+        self,
+        plan: QueryPlan,
+        experiments: Names | None,
+        wanted: Columns | None,
+        *,
+        order: Sequence[str],
+        limit: int | None,
+        deleted: bool,
+    ) -> list[RunRow]:
+        runs_as_find = bool(limit or plan.lookup or plan.needs_contexts or self._has_partial_index(plan))
+        if not runs_as_find:
+            plan.possible = await self._few_candidates(plan, experiments)
+        if experiments == {}:
+            return []
+        if runs_as_find or plan.possible is not None:
+            runs = await self._find(_restrict(plan, experiments, deleted=deleted), order, limit)
+            return await self._rows_of(runs, plan, experiments, wanted)
+        rows = await self._scan(plan, experiments, wanted, deleted=deleted)
+        await check_order(self._backend, plan, [row.run for row in rows], order)
+        return rows
 
     def _has_partial_index(self, plan: QueryPlan) -> bool:
         """Return True if the filter tests a property that only some of the types index."""
@@ -289,7 +310,7 @@ def _texts(given: str | Iterable[str], what: str) -> list[str]:
 def _parse_columns(names: Sequence[str], types: Sequence[TypeDef]) -> Columns:
     fields = {}
     for name in names:
-        if name in {"experiment", "create_time", "update_time"}:  # the frame has these in a form of its own
+        if name in {"experiment", "create_time", "update_time", "step"}:  # the frame has these in a form of its own
             continue
         try:
             field = parse_order(name).field
@@ -332,11 +353,11 @@ def _getter(row: RunRow) -> Callable[[Field], Any]:
     return field_getter(row.run, RelatedData((), row.metrics, row.tags, params=row.params))
 
 
-def _to_frame(rows: Sequence[RunRow], revision: int, fields: Columns) -> pd.DataFrame:
+def _to_frame(rows: Sequence[RunRow], revision: int, fields: Columns, steps: list[int | None] | None) -> pd.DataFrame:
     columns = TextColumns()
     for row in rows:
         columns.add(row.params, row.tags)
     for row in rows:
         row.params = columns.convert(row.run, row.params, row.tags)
     extra = {name: [_getter(row)(field) for row in rows] for name, field in fields.items()}
-    return to_run_frame(rows, revision, extra)
+    return to_run_frame(rows, revision, extra if steps is None else extra | {"step": steps})

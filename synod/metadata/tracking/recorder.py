@@ -13,7 +13,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -49,6 +49,7 @@ from synod.metadata.tracking.artifacts.files import (
     validate_artifact_name,
 )
 from synod.metadata.tracking.artifacts.images import sole_element
+from synod.metadata.tracking.artifacts.input_digests import describe_data, is_data
 from synod.metadata.tracking.artifacts.media import MediaEncoder
 from synod.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
 from synod.metadata.tracking.default_steps import DefaultSteps
@@ -56,6 +57,9 @@ from synod.metadata.tracking.saved_versions import SavedVersions
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
 from synod.metadata.tracking.spooling.spool import LogKind, LogWriter
+
+Frame: TypeAlias = Any
+"""A pandas or Polars frame, an Arrow table, or a mapping of columns."""
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5
@@ -159,7 +163,7 @@ class Recorder:
         self.read_revision: Callable[[], int | None] = lambda: None
         """Returns the store's current revision, or None if it does not answer at once."""
         self._file_time_ms = 0
-        self._traces: dict[str, str] = {}
+        self.logged_tags: dict[str, str | None] = {}
         self._metric_names: set[str] = set()
         self._histogram_names: set[str] = set()
         self._warned: set[str] = set()
@@ -306,24 +310,34 @@ class Recorder:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
         if (count := len(self.logged_params.keys() | params.keys())) > PARAMS_MAX:
             raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
-        if traces := trace_replaced(self.logged_params, params, self._traces):
-            converted = convert_tags(traces, logger.debug)
-            self._traces |= {name: text or "" for name, text in converted.items()}
-            self._append_tags(converted)
+        if traces := trace_replaced(self.logged_params, params, self.logged_tags):
+            self._append_tags(convert_tags(traces, logger.debug))
         self.logged_params.update(params)
         for batch in batches(params):
             self.log.append(Params(batch))
 
-    def log_input(self, ref: Ref | str | OpenedVersion, *, role: str = "") -> None:
+    def log_input(self, ref: Ref | OpenedVersion | os.PathLike[str] | Frame, *, role: str = "") -> None:
         """Record that the run used an artifact. An archived one is recorded too, with a warning.
 
         It is given as itself, by id, as `AsyncMetadata.resolve` takes it, or as `AsyncMetadata.open` returns it.
         Logging it again with another role adds that role, as in ``train,test``.
 
         A name that can move, such as an alias, is resolved by the upload, with a warning.
+
+        Of a ``Path`` or a frame, the run records the digest, and copies nothing. The call reads all of the data.
+
+        Raises:
+            InvalidValue: the file is missing, or the frame is no table.
         """
         if isinstance(ref, OpenedVersion):
             ref = cast("Artifact", ref.artifact)
+        elif is_data(ref):
+            if not self.config.disabled:
+                data = describe_data(ref, as_text("a role", role))
+                self.log.require_format(SCORES_FORMAT)
+                self.log.append(Input(data.name, role, data=data))
+            return
+        ref = cast("Ref", ref)
         used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
         time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
         self.log.append(Input(used, as_text("a role", role), time_ms, exact=isinstance(ref, Artifact)))
@@ -368,6 +382,7 @@ class Recorder:
 
     def _append_tags(self, tags: Mapping[str, str | None]) -> None:
         items = list(tags.items())
+        self.logged_tags.update(tags)
         for at in range(0, len(items), TAGS_PER_RECORD):
             self.log.append(Tags(dict(items[at : at + TAGS_PER_RECORD])))
 

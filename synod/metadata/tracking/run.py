@@ -18,7 +18,7 @@ from synod.metadata.delegation import delegate, facade
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, RUNNING, Artifact, Execution
 from synod.metadata.model.arguments import storable_text
 from synod.metadata.model.errors import InvalidValue, WrongState
-from synod.metadata.objects.input_records import enter_run, run_key
+from synod.metadata.objects.input_records import EnclosingRun, enter_run, run_key
 from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from synod.metadata.tracking.capture.output_capture import OutputCapture
 from synod.metadata.tracking.links import find_console, html_link, run_url
@@ -158,15 +158,15 @@ class Run:
         """Note the exceptions that the calling thread or task handles, and attribute what it publishes to this run."""
         reference, self._started_ns = weakref.ref(self), mark_handled()
 
-        def key() -> str | None:
+        def find() -> EnclosingRun | None:
             if (run := reference()) is None or run.ended:
                 return None
-            if (execution := run._role.execution) is not None:
-                return run_key(execution)
-            begin = run._role.header.begin
-            return None if begin is None else begin.external_id
+            header, execution = run._role.header, run._role.execution
+            key = run_key(execution) if execution else header.begin.external_id if header.begin else None
+            url = "" if run._spec.config.disabled else header.url
+            return EnclosingRun(key, run.id, url, header.prefix) if key else None
 
-        enter_run(key)
+        enter_run(find)
 
     def _stop_capture(self) -> None:
         """Store the rest of the output. This blocks, and precedes the end of the run."""
@@ -416,15 +416,16 @@ class Run:
     async def __aexit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._end(error)
 
-    def _describe(self) -> str:
-        """Return the run's name and its state, as far as this process knows that."""
+    @property
+    def _known_state(self) -> str:
+        """The run's state, as far as this process knows that."""
         role = self._role
         state = role.execution.state if role.execution else RUNNING
-        if isinstance(role, Owner) and state == RUNNING:  # its end may not have reached the store
-            state = role.state
-        return (
-            f"Synod run {printable(self.name or str(self.ref))}, {'disabled' if self._spec.config.disabled else state}"
-        )
+        return role.state if isinstance(role, Owner) and state == RUNNING else state  # its end may not be stored yet
+
+    def _describe(self) -> str:
+        state = "disabled" if self._spec.config.disabled else self._known_state
+        return f"Synod run {printable(self.name or str(self.ref))}, {state}"
 
     def __repr__(self) -> str:
         if self._last_role is None:

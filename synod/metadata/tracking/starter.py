@@ -8,6 +8,7 @@ import sys
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from replica.client.errors import LeaseUnknown, SynodError
 from synod.metadata.backend import Backend
 from synod.metadata.model import Execution, now_ms
+from synod.metadata.model.arguments import is_name_or_number
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.runs.attempts.creation import create_run, prepare_run
 from synod.metadata.runs.attempts.records import NO_FENCE
@@ -94,18 +96,18 @@ class RunStarter:
         return role, attempt.step if attempt.first_step is None else attempt.first_step
 
     async def _identify_runs(self) -> None:
-        """Look up the run to resume, and a parent's ``#number``. The spool and the other ranks know neither form."""
-        spec, identify = self._spec, self._backend.resolver.identify
+        """Look up the run to resume, and a name or ``#number`` of a parent or source. Spools and ranks need ids."""
+        spec, identify = self._spec, partial(self._backend.resolver.identify, prefer_run=True)
         if spec.resumed is not None:
             self._resumed = await identify(spec.resumed)
         if spec.attempt is not None and not spec.deferrable:
             spec = replace(spec, attempt=replace(spec.attempt, run=await identify(spec.attempt.run)))
-        if str(parent := spec.begin.parent).startswith("#"):
+        if is_name_or_number(parent := spec.begin.parent):
             if spec.config.offline:
                 raise InvalidValue(f"the parent {parent} cannot be looked up offline: give its full id")
             spec = replace(spec, begin=replace(spec.begin, parent=await identify(str(parent))))
         fork = spec.begin.fork
-        if fork is not None and str(fork.source).startswith("#"):
+        if fork is not None and is_name_or_number(fork.source):
             if spec.config.offline:
                 raise InvalidValue(f"the run {fork.source} cannot be looked up offline: give its full id")
             fork = replace(fork, source=await identify(fork.source))

@@ -81,7 +81,7 @@ def test_consecutive_calls_share_a_connection(s, where, store, monkeypatch):
     monkeypatch.setattr(connections, "Store", lambda *arguments: opened.append(arguments) or store)
     monkeypatch.setattr(connections, "scheme_of", lambda _: "synod")
     monkeypatch.setattr(connections, "IDLE_S", 3600)
-    monkeypatch.setattr(store, "options", fluent._own_options(store.url))
+    monkeypatch.setattr(store, "options", fluent.own_options(store.url))
     with closing(connections.CONNECTIONS):
         train(s, where)
         synod.set_alias("m@production", train(s, where), **where)

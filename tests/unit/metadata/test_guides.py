@@ -35,7 +35,7 @@ def four_versions(guide, request):
 
 @pytest.mark.manual("how-to/tracking.md")
 def test_compare_runs(guide):
-    assert doctest.testfile(str(DOCS / "how-to/tracking.md"), module_relative=False, encoding="utf-8") == (0, 5)
+    assert doctest.testfile(str(DOCS / "how-to/tracking.md"), module_relative=False, encoding="utf-8") == (0, 13)
 
 
 @pytest.mark.manual("how-to/promotions.md")
@@ -61,4 +61,10 @@ async def test_publish_and_read_a_table(guide, tmp_path):
 
 @pytest.mark.manual("how-to/pipeline.md")
 def test_a_pipeline_skips_its_completed_stages(guide):
-    assert doctest.testfile(str(DOCS / "how-to/pipeline.md"), module_relative=False, encoding="utf-8") == (0, 16)
+    assert doctest.testfile(str(DOCS / "how-to/pipeline.md"), module_relative=False, encoding="utf-8") == (0, 11)
+
+
+@pytest.mark.manual("how-to/release-a-model.md")
+def test_reproduce_a_model_and_promote_a_challenger(guide):
+    page = str(DOCS / "how-to/release-a-model.md")
+    assert doctest.testfile(page, module_relative=False, encoding="utf-8") == (0, 12)

@@ -131,9 +131,6 @@ class Publisher:
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
         """Write a frame as Parquet."""
-        import pyarrow as pa
-        import pyarrow.parquet as pq
-
         from synod.datasets.content.tables.frames import for_parquet, to_arrow_table
 
         table = for_parquet(to_arrow_table(data))
@@ -143,11 +140,7 @@ class Publisher:
                 directory.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=directory, prefix=".synod-") as scratch:
                 path = Path(scratch) / "table.parquet"
-                try:
-                    # Content-defined pages: a changed row changes only the pages around it.
-                    pq.write_table(table, path, compression="zstd", use_content_defined_chunking=True)
-                except pa.ArrowException as error:
-                    raise ContentError(f"the frame cannot be stored as Parquet: {error}") from None
+                write_parquet(table, path)
                 uri, digest, manifest = self.publish_path(str(path), uri)
         return uri, digest, replace(manifest, files=(replace(manifest.files[0], name=file_name(uri)),))
 
@@ -229,6 +222,18 @@ class Publisher:
             message = f"the manifest cannot be written beside the data, and is in {location}, which every reader needs"
             warn_about(self._name, f"{message}: set {LOCATION_VARIABLE} to a shared location")
         return stub
+
+
+def write_parquet(table: Any, target: Any) -> None:
+    """Write an Arrow table to a path or a file, in the form that its digest is of. Raises `ContentError`."""
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    try:
+        # Content-defined pages: a changed row changes only the pages around it.
+        pq.write_table(table, target, compression="zstd", use_content_defined_chunking=True)
+    except pa.ArrowException as error:
+        raise ContentError(f"the frame cannot be stored as Parquet: {error}") from None
 
 
 def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: str, *, unique: bool) -> None:

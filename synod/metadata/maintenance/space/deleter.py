@@ -196,13 +196,13 @@ def validate_retention(keep: object, pattern: str | None) -> int:
     return as_int(keep, "the number of checkpoints to keep", least=1)
 
 
-def validate_keep_best(keep_best: object) -> dict[str, Best]:
+def validate_keep_best(keep_best: object, argument: str = "keep_best") -> dict[str, Best]:
     """Return the direction of each metric whose best version is kept. Raises `InvalidValue`."""
     if keep_best is None:
         return {}
     if not isinstance(keep_best, Mapping) or any(direction not in BESTS for direction in keep_best.values()):
         raise InvalidValue(
-            f"keep_best= maps metrics to 'min' or 'max', as {{'val_loss': 'min'}} does; not {keep_best!r}"
+            f"{argument}= maps metrics to 'min' or 'max', as {{'val_loss': 'min'}} does; not {keep_best!r}"
         )
     return {validate_metric_name(name): direction for name, direction in keep_best.items()}
 

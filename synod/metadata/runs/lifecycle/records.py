@@ -23,7 +23,8 @@ READINGS_FORMAT: Final = 6
 """The format of a log in which a version has two readings of a metric. An earlier reader would drop one of them."""
 
 SCORES_FORMAT: Final = 7
-"""The format of a log with ``keep_best=`` and stated scores. An earlier reader would purge a version without one."""
+"""The format of a log with ``keep_best=`` and stated scores, or with a file or frame as an input. An earlier reader
+would purge a version without a score, and drop the input."""
 
 FORMATS: Final = range(FORMAT, SCORES_FORMAT + 1)
 

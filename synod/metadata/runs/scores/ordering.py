@@ -51,7 +51,7 @@ def describe_scoring(name: str) -> str:
     """Return the calls that give a version a value of a metric."""
     return (
         f"To score a version, pass metrics={{{name!r}: VALUE}} to log_model, pass the same step= to log_model and to "
-        f"the call that logs {name!r}, or call md.log_metrics(VERSION, {{{name!r}: [(0, VALUE)]}})"
+        f"the call that logs {name!r}, or call synod.get_version(VERSION).log_metrics({{{name!r}: VALUE}})"
     )
 
 

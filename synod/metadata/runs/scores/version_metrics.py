@@ -5,7 +5,7 @@ Each of these overrides the ones before it:
 1. what its record has: the values that were passed to `Run.log_model`, or logged at its step before;
 2. what its process has logged at its step afterwards (`later_values`);
 3. for a version from MLflow's API that has neither, the metrics of its logged model (`logged_models`);
-4. the last points that `AsyncMetadata.log_metrics` has given the version itself.
+4. the last points that ``log_metrics`` has given the version itself.
 """
 
 from __future__ import annotations

@@ -44,6 +44,14 @@ class Tags(msgspec.Struct, frozen=True, array_like=True, tag=2):
     values: dict[str, str | None]
 
 
+class DataReference(msgspec.Struct, frozen=True, array_like=True):
+    """Data that is not in the store: a frame, or the file or directory at ``path``."""
+
+    name: str
+    digest: str
+    path: str = ""
+
+
 class Input(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """An artifact that the run used, by id or as `resolve` takes it."""
 
@@ -53,6 +61,8 @@ class Input(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The artifact was created at this time or earlier. A restored store may have a newer one under ``ref``."""
     exact: bool = False
     """``time_ms`` is the artifact's creation time."""
+    data: DataReference | None = None
+    """If set, the upload creates the artifact, and ``ref`` is only its name."""
 
 
 class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):

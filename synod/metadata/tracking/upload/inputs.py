@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from synod.metadata.model import (
     ARCHIVED,
+    DATASET_REFERENCE_TYPE,
     RESERVED,
     AnyObject,
     Artifact,
@@ -12,8 +13,10 @@ from synod.metadata.model import (
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.tracking.artifacts.input_digests import reference_fields
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import (
+    DataReference,
     Input,
 )
 from synod.metadata.tracking.upload.destination import Destination
@@ -33,18 +36,29 @@ class InputWriter:
     async def write(self, txn: TransactionBuilder, record: Input) -> None:
         """Add the edge of an input to a transaction."""
         backend, run, ref, role = self._run.backend, self._run.header.id, record.ref, record.role
-        if isinstance(ref, int):
+        if record.data is not None:
+            used, found = await self._ensure_reference(txn, record.data), None
+        elif isinstance(ref, int):
             item = await txn.peek(backend.keys.object(ref))
             used, found = ref, None if item is None else decode_object(item)
         else:
             found = await self._resolve_input(ref, txn.revision)
             used = found.id
-        await require_input(backend, self._run.header, record, used, replay=self._run.replay)
+        if record.data is None:
+            await require_input(backend, self._run.header, record, used, replay=self._run.replay)
         await backend.types.expect_kind(used, "artifact")
         edge = await txn.peek(backend.keys.edge_at(run, EdgeCode.INPUTS, used))
         roles = join_roles("" if edge is None else edge.value.decode(), role)
         await backend.writer.link(txn, "input", used, run, roles)
         await self._warn_if_archived(found, txn.revision)
+
+    async def _ensure_reference(self, txn: TransactionBuilder, data: DataReference) -> int:
+        """Return the id of the artifact that stands for a file or a frame, which the first run to use it creates."""
+        backend, fields = self._run.backend, reference_fields(data)
+        if (item := await txn.get(backend.keys.external(fields["external_id"]))) is not None:
+            return int(item.value)
+        serial = await backend.db.serial()
+        return (await backend.writer.add_artifact(txn, DATASET_REFERENCE_TYPE, serial, **fields)).id
 
     async def _warn_if_archived(self, found: AnyObject | None, revision: int) -> None:
         """Warn once if an input is archived, or is a package with an archived part."""

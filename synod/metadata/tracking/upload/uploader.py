@@ -15,6 +15,7 @@ import msgspec
 
 from synod.metadata.backend import Backend
 from synod.metadata.model import (
+    DATASET_REFERENCE_TYPE,
     Artifact,
     Execution,
 )
@@ -247,6 +248,8 @@ class Uploader:
         if isinstance(record, LoggedFile):
             return await self._files.prepare(log, record)
         backend, run = self.backend, self.header.id
+        if isinstance(record, Input) and record.data is not None:
+            await backend.types.define_built_in(DATASET_REFERENCE_TYPE)
 
         async def write(txn: TransactionBuilder) -> None:
             match record:
