@@ -87,6 +87,7 @@ nav:
           - how-to/porting.md
           - how-to/frameworks.md
           - how-to/promotions.md
+          - how-to/release-a-model.md
           - how-to/webhooks.md
           - how-to/pipeline.md
           - how-to/protect.md

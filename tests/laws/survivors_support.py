@@ -4,7 +4,7 @@ from tests.support import traces
 
 
 def objects(world):
-    return {each.name: each for kind in ("synod.run", "synod.experiment") for each in world.md.find(kind)}
+    return {each.name: each for kind in ("synod.run", "synod.experiment") for each in world.md.find_all(kind)}
 
 
 def log_trace(world, identity, experiment, run_id):

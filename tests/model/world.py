@@ -84,7 +84,7 @@ class World:
             run.id = run.id or md.by_external_id(run.mlflow_id).id
         if unknown := [run for run in model.runs if not run.id]:  # the store has chosen their external ids
             known = {run.id for run in model.runs}
-            created = sorted(md.find("synod.run"), key=lambda run: run.created)
+            created = sorted(md.find_all("synod.run"), key=lambda run: run.created)
             for run, stored in zip(unknown, [each for each in created if each.id not in known], strict=True):
                 run.id, run.mlflow_id = stored.id, stored.external_id
         for version in model.versions:

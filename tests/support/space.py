@@ -45,8 +45,8 @@ async def create_delete_and_collect(md, root, list_root, rounds):
     keeper = await train(md, "kept")
     for number in range(rounds):
         first, second, _ = [await train(md, "round", params={"lr": number}, tags={"n": str(n)}) for n in range(3)]
-        await md.delete(first.id)
-        await md.delete_all("synod.run", "tags.n = '2'", remove_files=False)
+        await md.delete(first.id, cascade=True)
+        await md.delete_all("synod.run", "tags.n = '2'", remove_files=False, cascade=True)
         await md.purge(await md.archive(second.model), remove_files=False)
         await mlflow.runs.set_experiment_deleted(str((await md.by_name("synod.experiment", "round")).id), deleted=True)
         report = await md.gc(grace_s=0)

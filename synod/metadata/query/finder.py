@@ -189,7 +189,7 @@ class Finder:
         type = None if type is None else as_text("a type", type)
         kind = None if kind is None else one_of(kind, "a kind", KINDS)
         order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
-        query = repr((type, as_text("a filter", filter), kind, order, deleted))
+        query = repr((type, as_text("a filter", filter), kind, order))
         token = decode_token(page, query, at)
         plan = await self._validate(type, kind, filter, order, token.revision if token is not None else at)
         plan = plan if deleted else _without_deleted(plan)

@@ -18,7 +18,7 @@ from replica.client.errors import LeaseUnknown, SynodError
 from synod.metadata.backend import Backend
 from synod.metadata.model import Execution, now_ms
 from synod.metadata.model.arguments import is_name_or_number
-from synod.metadata.model.errors import InvalidValue
+from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.runs.attempts.creation import create_run, prepare_run
 from synod.metadata.runs.attempts.records import NO_FENCE
 from synod.metadata.runs.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
@@ -101,7 +101,11 @@ class RunStarter:
         if spec.resumed is not None:
             self._resumed = await identify(spec.resumed)
         if spec.attempt is not None and not spec.deferrable:
-            spec = replace(spec, attempt=replace(spec.attempt, run=await identify(spec.attempt.run)))
+            try:
+                spec = replace(spec, attempt=replace(spec.attempt, run=await identify(spec.attempt.run)))
+            except NotFound as error:
+                error.advice = "name an existing run; to resume or else create one by a name of your choice, pass key="
+                raise
         if is_name_or_number(parent := spec.begin.parent):
             if spec.config.offline:
                 raise InvalidValue(f"the parent {parent} cannot be looked up offline: give its full id")

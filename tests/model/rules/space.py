@@ -33,7 +33,7 @@ def delete_run(world, *, via, run, keep, keep_files):
             world.cli("delete", run.id, *_options(keep=keep, keep_files=keep_files))
         else:
             world.form(run.id if via == "form purge" else [run.id], "purge", keep=keep, confirmed="1")
-        world.model.delete_runs(runs, keep)
+        world.model.delete_runs(runs, "models")  # only a cascade takes versions
 
 
 @rule("Metadata.delete", "md delete", "form purge", experiment=EXPERIMENT, keep=KEEP)

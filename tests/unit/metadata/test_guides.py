@@ -61,7 +61,7 @@ async def test_publish_and_read_a_table(guide, tmp_path):
 
 @pytest.mark.manual("how-to/pipeline.md")
 def test_a_pipeline_skips_its_completed_stages(guide):
-    assert doctest.testfile(str(DOCS / "how-to/pipeline.md"), module_relative=False, encoding="utf-8") == (0, 11)
+    assert doctest.testfile(str(DOCS / "how-to/pipeline.md"), module_relative=False, encoding="utf-8") == (0, 12)
 
 
 @pytest.mark.manual("how-to/release-a-model.md")

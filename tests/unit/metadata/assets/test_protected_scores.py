@@ -40,7 +40,7 @@ def test_an_export_to_mlflow_tags_each_score_with_its_origin_and_data_set(traine
     registry = pytest.importorskip("synod.metadata.mlflow.exporter.registry")
     monkeypatch.setattr(registry, "all_pages", lambda _: ())
     source, target = SourceStore(trained.md, None, None), MagicMock()
-    target.changed_tags = lambda _label, _imported, ours, *_: ours.items()
+    target.changed_tags = lambda _label, _imported, ours, *_, **__: ours.items()
     (version,) = source.versions("net")
     version = version._replace(artifact=replace(version.artifact, metric_datasets={"acc": "test (d)"}))
     registry.RegistryCopier(source, target, {}, None)._update(version, MagicMock(tags={}))

@@ -60,7 +60,7 @@ def test_an_unknown_id_names_no_run(lab, where):
             lab.delete(ref)
     with pytest.raises(NotFound):
         synod.start_run(resume="f" * 32, **where)
-    with pytest.raises(InvalidValue, match="key="):
+    with pytest.raises(NotFound, match="key="):
         synod.start_run(resume="job-7", **where)
 
 

@@ -89,7 +89,7 @@ def test_relocated_files_are_collected_at_their_new_location(md, root, tmp_path)
     copy = shutil.copytree(root, tmp_path / "copy")
     md.relocate(root, copy)
     assert md.gc(grace_s=0).files.count == 0
-    md.delete(run)
+    md.delete(run, cascade=True)
     assert (len(files_in(copy)), len(files_in(root))) == (0, 3)
 
 

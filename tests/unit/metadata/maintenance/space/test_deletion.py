@@ -13,9 +13,9 @@ pytestmark = pytest.mark.heavy
 async def test_a_run_takes_its_points_files_and_models_as_its_dry_run_says(md, root):
     run = await train(md)
     revision = await md.revision()
-    preview = await md.delete(run.id, dry_run=True)
+    preview = await md.delete(run.id, cascade=True, dry_run=True)
     assert (await md.revision(), contents(root)) == (revision, [b"plot", b"weights"])
-    report = await md.delete(run.id)
+    report = await md.delete(run.id, cascade=True)
     assert report == msgspec.structs.replace(preview, dry_run=False, point_bytes=0)
     assert preview.point_bytes > 0
     assert (set(report.deleted), set(report.purged), report.files.bytes) == ({run.id, run.file.id}, {run.model.id}, 11)
@@ -32,7 +32,7 @@ async def test_deleting_or_purging_an_artifact_frees_its_files(md, root):
     await md.purge(await md.archive(run.model))
     await md.purge(await md.archive(other.file))
     assert contents(root) == [b"weights"]
-    await md.delete_all("synod.run", "id > 0")
+    await md.delete_all("synod.run", "id > 0", cascade=True)
     assert contents(root) == []
 
 
@@ -150,15 +150,6 @@ async def test_the_last_checkpoint_stays_although_its_host_has_a_slow_clock(md, 
         monkeypatch.setattr("synod.metadata.objects.writer.now_ms", lambda: 1000)
         await run.log_artifact(b"new", "last.pt", keep=1)
     assert b"new" in contents(root)
-
-
-async def test_versions_that_are_purged_unasked_draw_a_warning(md, caplog):
-    await md.delete((await train(md)).id, dry_run=True)
-    await md.delete((await train(md)).id, cascade=True)
-    await md.delete((await train(md)).id, keep="models")
-    assert not caplog.text
-    await md.delete((await train(md)).id)
-    assert "synod.model:net@4" in caplog.text
 
 
 @pytest.mark.parametrize("cascade", [False, True])

@@ -39,7 +39,7 @@ async def test_models_runs_and_experiments_are_deleted_and_collected(md, root):
         await full.alias("net@other", runs[0].model)
     await full.alias("net@best", None)
     await full.purge(await full.archive(runs[0].model))
-    assert (await full.delete(runs[1].id)).files.count == 2
+    assert (await full.delete(runs[1].id, cascade=True)).files.count == 2
     mlflow = MlflowStore(full, str(root))
     await mlflow.runs.set_deleted(f"{runs[2].id:032x}", deleted=True)
     await mlflow.runs.set_experiment_deleted(str((await md.by_name("synod.experiment", "exp")).id), deleted=True)
@@ -56,5 +56,5 @@ async def test_a_deletion_is_repeated_if_it_shared_a_batch_with_another_write(md
                 raise rejections.pop()
             return await super().execute(operation, **options)
 
-    await AsyncMetadata(Shared(md.store)).delete(run.id)
+    await AsyncMetadata(Shared(md.store)).delete(run.id, cascade=True)
     assert contents(root) == []

@@ -51,7 +51,7 @@ async def test_rounds_of_deletions_leave_only_audit_history_and_tombstones(md, r
 async def test_files_wait_for_the_grace_period_and_for_backups(md, root, monkeypatch):
     run, stages = await train(md), []
     async with md.backend.files.pin():
-        assert left(await md.delete(run.id)) == left(await md.gc(**EVERYTHING)) == {"pinned": 2}
+        assert left(await md.delete(run.id, cascade=True)) == left(await md.gc(**EVERYTHING)) == {"pinned": 2}
     assert left(await md.gc()) == {"grace": 2}
     monkeypatch.setattr(gc, "now_ms", lambda: now_ms() + 8 * 86_400_000)
     revision = await md.revision()
@@ -73,7 +73,7 @@ async def test_files_that_synod_did_not_write_stay(md, root, tmp_path, count):
     for directory in (root, local_path(model.uri), local_path(model.uri).parent.parent):
         (directory / "notes").write_bytes(b"mine")
     (local_path(model.uri) / "link").symlink_to(source)
-    await md.delete(run.id)
+    await md.delete(run.id, cascade=True)
     await md.purge(in_copy)
     await md.gc(**EVERYTHING)
     (local_path(model.uri) / "link").unlink()
@@ -94,7 +94,7 @@ async def test_frames_are_collected_unless_the_user_chose_their_location(md, roo
 async def test_stores_and_prefixes_that_share_a_root_collect_only_their_own(md, root):
     async with connect_async("memory:") as store:
         theirs = [await train(other) for other in (AsyncMetadata(store), AsyncMetadata(md.store, prefix="team/"))]
-    await md.delete((await train(md)).id)
+    await md.delete((await train(md)).id, cascade=True)
     await md.purge(await md.archive(await share(md, theirs[0].model)))
     await md.gc(**EVERYTHING)
     assert contents(root) == [b"plot"] * 2 + [b"weights"] * 2
@@ -107,8 +107,8 @@ async def test_a_copy_of_a_store_has_a_new_id_until_it_adopts_the_old(root, tmp_
     shutil.copytree(tmp_path / "original", tmp_path / "copy")
     async with connect_async(f"file:{tmp_path}/copy") as store:
         copy = AsyncMetadata(store)
-        await copy.delete(run.id)
-        assert (await copy.delete((await train(copy)).id)).files.count == 2
+        await copy.delete(run.id, cascade=True)
+        assert (await copy.delete((await train(copy)).id, cascade=True)).files.count == 2
         report = await copy.gc(**EVERYTHING)
         assert (left(report), report.other_stores, fetch(run.model)) == ({"foreign": 2}, [original_id], b"weights")
         await copy.gc(grace_s=0, adopt=original_id)
@@ -123,17 +123,20 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
     async with connect_async(f"file:{tmp_path}/copy") as store:
         copy = AsyncMetadata(store)
         assert list((await copy.gc(adopt=original_id, dry_run=True)).adopted_once) == [original_id]
-        assert left(await copy.delete(runs[0].id)) == {"foreign": 2}
+        assert left(await copy.delete(runs[0].id, cascade=True)) == {"foreign": 2}
         assert (await copy.gc(grace_s=0, adopt=original_id)).files.count == 2
         assert (await copy.gc(withdraw=original_id, dry_run=True)).adopted == []
     shutil.copytree(tmp_path / "copy", tmp_path / "third")
     async with connect_async(f"file:{tmp_path}/third") as store:
         third = AsyncMetadata(store)
-        assert (left(await third.delete(runs[1].id)), (await third.gc(grace_s=0)).adopted) == ({"foreign": 2}, [])
+        assert (left(await third.delete(runs[1].id, cascade=True)), (await third.gc(grace_s=0)).adopted) == (
+            {"foreign": 2},
+            [],
+        )
     async with connect_async(f"file:{tmp_path}/copy") as store:
         copy = AsyncMetadata(store)
-        assert (await copy.delete(runs[1].id)).files.count == 2
-        await copy.delete(runs[2].id, remove_files=False)
+        assert (await copy.delete(runs[1].id, cascade=True)).files.count == 2
+        await copy.delete(runs[2].id, cascade=True, remove_files=False)
         report = await copy.gc(grace_s=0)
         assert (report.files.count, report.adopted) == (2, [original_id])
         mistyped = original_id[:-1] + ("1" if original_id.endswith("0") else "0")
@@ -145,7 +148,7 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
             assert f"the files of the store {original_id} are not adopted any more" in describe_deletion(report)
         for _ in range(2):
             assert (await copy.gc(withdraw=original_id, adopt=mistyped)).adopted == [mistyped]
-        assert left(await copy.delete(runs[3].id)) == {"foreign": 2}
+        assert left(await copy.delete(runs[3].id, cascade=True)) == {"foreign": 2}
     assert contents(root) == [b"plot", b"weights"]
 
 
@@ -169,7 +172,7 @@ async def test_files_that_an_artifact_of_an_earlier_layout_needs_without_a_refer
     async for item in md.store.range(prefix=md.keys.registrations):
         stored = msgspec.msgpack.decode(item.value, type=Registration)
         await md.store.put(item.key, encode(msgspec.structs.replace(stored, indexed=False)))
-    assert not (await md.delete(run.id)).files.count
+    assert not (await md.delete(run.id, cascade=True)).files.count
     assert len(contents(root)) == 3
     await md.purge(await md.archive(await share(md, run.file)))
     assert left(await md.gc(grace_s=0)) == {"legacy": 1}
@@ -181,7 +184,7 @@ async def test_files_that_an_artifact_of_an_earlier_layout_needs_without_a_refer
 async def test_files_out_of_reach_are_reported_and_collected_later(md, root, tmp_path, monkeypatch):
     run = await train(md)
     moved = root.rename(tmp_path / "mounted")
-    assert left(await md.delete(run.id)) == left(await md.gc(grace_s=0)) == {"unreachable": 2}
+    assert left(await md.delete(run.id, cascade=True)) == left(await md.gc(grace_s=0)) == {"unreachable": 2}
 
     def deny(*_arguments):
         raise PermissionError("read-only")
@@ -231,8 +234,8 @@ async def test_a_version_keeps_the_uploads_below_its_uri(md, root, suffix):
     run, other = await train(md), await train(md)
     directory, _, upload = parse_path(run.model.uri).directory.rpartition("/")
     version = await md.publish(await md.draft("model", "all", uri=f"{root}/{directory}{suffix.format(upload=upload)}"))
-    await md.delete(run.id)
-    assert (await md.delete(other.id)).files.count == (0 if suffix == "/.." else 2)
+    await md.delete(run.id, cascade=True)
+    assert (await md.delete(other.id, cascade=True)).files.count == (0 if suffix == "/.." else 2)
     await md.gc(**EVERYTHING)
     assert (fetch(run.model), (await check(md.store)).faults) == (b"weights", [])
     await md.purge(await md.archive(version))
@@ -259,7 +262,7 @@ async def test_a_frame_at_a_chosen_location_in_the_root_is_not_legacy(md, root):
 
 
 async def test_files_that_were_deleted_before_a_relocation_are_collected_after_it(md, root, tmp_path):
-    await md.delete((await train(md)).id, remove_files=False)
+    await md.delete((await train(md)).id, cascade=True, remove_files=False)
     copy = shutil.copytree(root, tmp_path / "copy")
     await md.relocate(root, copy)
     await md.gc(grace_s=0, artifacts=copy)
@@ -273,7 +276,7 @@ async def test_legacy_files_are_not_followed_out_of_the_root(md, root, tmp_path,
     notes.write_bytes(b"mine")
     (root / "link").symlink_to(tmp_path / "outside")
     await md.update(run.file, uri=f"{root}/{way_out}/{name}")
-    await md.delete(run.id)
+    await md.delete(run.id, cascade=True)
     await md.gc(**EVERYTHING)
     assert notes.exists()
 

@@ -33,7 +33,7 @@ async def interleave(md, number, rival, run):
 
         store = Interleaved(md.store, number, compete)
         with suppress(Referenced):
-            await AsyncMetadata(store).delete(run.id)
+            await AsyncMetadata(store).delete(run.id, cascade=True)
         await md.gc(grace_s=0)
         assert all(fetch(model) == b"weights" for model in needed)
     return store.remaining < 0, bool(needed)
@@ -83,6 +83,6 @@ async def test_resuming_stops_a_deletion_which_says_whether_it_had_an_effect(md,
         await run.abort("FAILED", "preempted")
     resumed = md.resume(run.id)
     with pytest.raises(error, match="is RUNNING"):
-        await AsyncMetadata(Interleaved(md.store, number, resumed.begin)).delete(run.id)
+        await AsyncMetadata(Interleaved(md.store, number, resumed.begin)).delete(run.id, cascade=True)
     await resumed.complete()
     assert fetch((await md.files(run.id))["last.pt"]) == b"19"
