@@ -130,6 +130,14 @@ def check_lightning_keeps_the_best_checkpoint_with_its_own_metrics():
         assert md.model_versions(monitor)[0].metrics[monitor] == 0
 
 
+def check_lightning_names_the_same_best_checkpoint():
+    for options in ({}, {"val_check_interval": 1}, {"check_val_every_n_epoch": 2}):
+        saver = ModelCheckpoint(monitor="score", save_top_k=-1)
+        fit(SynodLogger(checkpoints=(name := next(names)), keep=1), saver, **options)
+        best = synod.versions(name, order_by="metrics.score")[0]
+        assert best.download().read_bytes() == Path(saver.best_model_path).read_bytes(), options
+
+
 def check_lightning_keeps_the_best_checkpoint_that_a_resume_in_another_directory_forgets():
     savers = ModelCheckpoint(monitor="score"), ModelCheckpoint()
     with pytest.raises(ZeroDivisionError):
@@ -349,6 +357,14 @@ def check_transformers_checkpoint_options():
         new_trainer(SynodCallback(checkpoints=(name := next(names)), keep=2), **options).train()
         assert stored_steps(name) == expected, (options, stored_steps(name))
         assert [each.metrics["eval_score"] for each in md.model_versions(name)] == [-abs(at - 2) for at in expected]
+
+
+def check_transformers_names_the_same_best_checkpoint():
+    for options in ({}, {"eval_on_start": True, "save_steps": 2}, {"load_best_model_at_end": True}):
+        callback = SynodCallback(checkpoints=(name := next(names)), keep=1)
+        (trainer := new_trainer(callback, metric_for_best_model="score", **options)).train()
+        best, named = synod.versions(name, order_by="-metrics.eval_score")[0], Path(trainer.state.best_model_checkpoint)
+        assert (best.download() / "model.safetensors").read_bytes() == (named / "model.safetensors").read_bytes()
 
 
 def check_transformers_keeps_what_a_resume_has_cut_off_and_names_its_run():

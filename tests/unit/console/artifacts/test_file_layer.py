@@ -338,12 +338,14 @@ async def test_two_stores_in_one_root_do_not_share_the_directory_of_a_native_id(
 
 
 @kinds("mixed", "uploaded", "logged")
-@pytest.mark.parametrize("damage", ["one missing", "one truncated", "all missing"])
+@pytest.mark.parametrize("damage", ["one missing", "one truncated", "one changed", "all missing"])
 async def test_no_download_of_a_damaged_version_succeeds(site, kind, damage):
     version = await site.register(await run_with_model(site, kind), "model")
     uri, directory = await site.download_uri(version), local_path((await site.md.resolve(version)).uri)
     if damage == "all missing":
         shutil.rmtree(directory)
+    elif damage == "one changed":
+        (directory / "data/weights").write_bytes(bytes((directory / "data/weights").stat().st_size))
     else:
         (directory / "data/weights").unlink() if damage == "one missing" else (directory / "data/weights").write_text(
             "w"

@@ -30,3 +30,12 @@ async def test_a_run_is_created_logged_to_ended_and_found(console):
     assert await post("runs/search", experiment_ids=[experiment_id], filter="metrics.m != 1") == {"runs": [run]}
     assert await post("runs/search", experiment_ids=[experiment_id], run_view_type=2) == {}
     assert len((await get("experiments/search", view_type="3"))["experiments"]) == 2
+
+
+async def test_the_tag_of_the_user_finds_a_native_run(console, md):
+    async with md.execution("synod.run", context="team", properties={"user": "ada", "command": "train"}):
+        experiment = await md.by_name("synod.experiment", "team")
+    for user, expected in (("ada", [[{"key": "mlflow.user", "value": "ada"}]]), ("bo", [])):
+        search = {"experiment_ids": [str(experiment.id)], "filter": f"tags.mlflow.user = '{user}'"}
+        found = (await console.post(f"{API}/runs/search", json=search)).json()
+        assert [run["data"]["tags"] for run in found.get("runs", ())] == expected

@@ -119,6 +119,10 @@ def test_the_guide_on_the_default_local_store(server, shell):
     train("2")
     assert "moved: net@production from version 1 to version 2" in shell(command).stdout
     assert read_answers(server)["models"]["net"]["versions"]["2"]["files"] == {"weights": "2"}
+    colleague = pytest.importorskip("mlflow").MlflowClient(server, server)
+    colleague.set_registered_model_alias("net", "production", "1")
+    assert "aliases.production was exported as '2', and stays '1' in MLflow" in shell(command).stdout
+    assert str(colleague.get_model_version_by_alias("net", "production").version) == "1"
     train("3")  # MLflow's logger writes to the process's own standard error
     words, environment = shlex.split(command)[1:], client_environment(server, SYNOD_ENDPOINTS="local:")
     done = subprocess.run(
