@@ -32,9 +32,9 @@ async def test_a_run_is_created_logged_to_ended_and_found(console):
     assert len((await get("experiments/search", view_type="3"))["experiments"]) == 2
 
 
-async def test_the_tag_of_the_user_finds_a_native_run(console, md):
-    async with md.execution("synod.run", context="team", properties={"user": "ada", "command": "train"}):
-        experiment = await md.by_name("synod.experiment", "team")
+async def test_the_tag_of_the_user_finds_a_native_run(console):
+    async with console.md.execution("synod.run", context="team", properties={"user": "ada", "command": "train"}):
+        experiment = await console.md.by_name("synod.experiment", "team")
     for user, expected in (("ada", [[{"key": "mlflow.user", "value": "ada"}]]), ("bo", [])):
         search = {"experiment_ids": [str(experiment.id)], "filter": f"tags.mlflow.user = '{user}'"}
         found = (await console.post(f"{API}/runs/search", json=search)).json()
