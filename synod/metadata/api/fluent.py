@@ -309,6 +309,8 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
     def finish_at_exit() -> None:
         is_owner = run.is_owner and not spec.config.disabled
         error = OPEN_RUNS.error_at_exit(run._started._owner.recorder) if is_owner else LAST_STATEMENT.error()
+        if isinstance(error, UnknownOutcome) and (run._started._owner.terminated or run._started._owner.unfinished):
+            error = None  # it does not complete anyway, and knows why
         if isinstance(error, UnknownOutcome):
             reason = run._started._owner.recorder.mask(str(error))
             logger.warning("run %s ends as CANCELED, because its outcome is unknown: %s", run.ref, reason)

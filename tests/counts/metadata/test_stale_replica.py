@@ -36,9 +36,8 @@ pytestmark = pytest.mark.heavy
 @contextmanager
 def missed(s, *_seen):
     """Yield the other client. The nearest replica has the objects that are passed, and misses the block's writes."""
-    s.md.store.call(
-        lambda store: s.md._inner(store).backend.db.serial()
-    )  # fetching a block would let the replica catch up
+    # Fetching a block would let the replica catch up.
+    s.md.store.call(lambda store: s.md._inner(store).backend.db.serial())
     s.md.revision()
     with s.meter.elsewhere():
         yield s.other

@@ -41,7 +41,7 @@ def test_a_logged_model_of_a_deleted_experiment_is_copied_only_for_a_version(md)
 def test_the_properties_of_an_experiment_become_tags(md):
     experiments = pytest.importorskip("synod.metadata.mlflow.exporter.experiments")
     source, target = SourceStore(md, None, None), MagicMock(collate=str)
-    target.changed_tags = lambda _label, _imported, ours, *_: ours.items()
+    target.changed_tags = lambda _label, _imported, ours, *_, **__: ours.items()
     (experiment,) = source.inventory().experiments
     experiments.ExperimentCopier(source, target).copy(replace(experiment, custom={"budget": 3}))
     tags = dict(call.args[1:] for call in target.client.set_experiment_tag.call_args_list)
