@@ -21,6 +21,7 @@ from synod.metadata.model import (
     RESERVED,
     RUN_TYPE,
     RUNNING,
+    REPLACED_TAG_PREFIX,
     SPELLING_TAG_PREFIX,
     TRACEBACK_TAGS,
     AnyObject,
@@ -68,6 +69,7 @@ INTERNAL_FIELDS: Final = (
     f"properties.{MANIFEST}",
     "custom.mlflow.",
     f"tags.{SPELLING_TAG_PREFIX}",
+    f"tags.{REPLACED_TAG_PREFIX}",
     f"tags.{TRACEBACK_TAGS[0]}",
 )
 
@@ -209,6 +211,7 @@ def offered_columns(available: Sequence[Column], shown: Sequence[Column]) -> lis
 def cells(items: Sequence[AnyObject], columns: Sequence[Column], related: Mapping[int, RelatedData]) -> list[list[Any]]:
     """Return the cell values of each row."""
     fields = [field_of(each.field) for each in columns]
+    fields = [field._replace(part="stored") if field and field.entity == "params" else field for field in fields]
     found = []
     for item in items:
         value = field_getter(item, related.get(item.id, NO_RELATED_DATA))

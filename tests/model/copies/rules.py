@@ -93,7 +93,7 @@ def train(world, *, site, name, experiment, steps, model, alias):
     world.tokens[f"sha256:{hashlib.sha256(path.read_bytes()).hexdigest()}"] = weights
     if not any(version.producers for version in site.state.versions.values()):
         md.define_type(RUN_TYPES[0], kind="execution")
-    with md.execution(RUN_TYPES[0], name=run.name, context=experiment, tags={"token": str(token)}, **OPTIONS) as live:
+    with md.execution(RUN_TYPES[0], name=run.name, context=experiment, tags={"mark": str(token)}, **OPTIONS) as live:
         for step, value in _new_points(world, run, steps):
             _log_step(world, run, live, step, value)
         live.log_model(path, model, aliases=[alias] if alias else [])
@@ -121,7 +121,7 @@ def record_run(world, *, site, name, experiment, key):
         )
         run = await md.put_execution(RUN_TYPES[1], name=name, external_id=None if key in taken else key)
         await md.associate(run, context)
-        await md.tag(run, {"token": str(token)})
+        await md.tag(run, {"mark": str(token)})
         return run.id
 
     site.state.runs[token], site.ids[token] = Run(name, {experiment}), site.call(record)

@@ -186,7 +186,7 @@ async def _read_state(md, tokens):
     tags, *series = await asyncio.gather(
         md.backend.tags.tags_at([each.id for each in (*runs, *versions)], revision), *map(read_points, runs)
     )
-    token_of = {run.id: int(tags[run.id]["token"]) for run in runs}
+    token_of = {run.id: int(tags[run.id]["mark"]) for run in runs}
     token_of |= {each.id: int(tags[each.id].get(TEMPLATE) or tokens[each.digest]) for each in versions}
     ids = {token: identity for identity, token in token_of.items()}
     assert len(ids) == len(token_of), f"an object is there twice: {sorted(token_of.values())}"

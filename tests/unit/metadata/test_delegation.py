@@ -26,7 +26,7 @@ class Component:
 @pytest.mark.parametrize(("destructive", "guarded"), [(False, []), (True, [("first", 1), ("second", 2)])])
 async def test_the_named_parameters_are_resolved_and_guarded(destructive, guarded):
     resolver = AsyncMock()
-    resolver.identify.side_effect = lambda name, _at: {"first": 1, "second": 2}[name]
+    resolver.identify.side_effect = lambda name, _at, **_: {"first": 1, "second": 2}[name]
     facade = SimpleNamespace(component=Component(), backend=SimpleNamespace(resolver=resolver))
     link = delegate("component", Component.link, refs=["source"], ref_lists=["targets"], destructive=destructive)
     assert await link(facade, "first", "first", targets=["second"]) == (1, "first", [2])

@@ -57,12 +57,12 @@ def test_the_commands_preview_delete_and_collect(root):
     assert ["total", "6", "33", "B"] in [line.split() for line in command("md", "usage").splitlines()]
     for arguments in (["delete"], ["delete", "--filter", "id > 0"], ["gc", "--grace", "7"]):
         command("md", *arguments, status=2)
-    assert "would remove 4 files (22 B)" in command("md", "delete", "--filter", "params.lr > 0", "--dry-run")
+    assert "would remove 4 files (22 B)" in command("md", "delete", "--filter", "params.lr > 0", "--cascade", "--dry-run")
     assert "nothing to remove" in command("md", "prune", runs[0].id, "--keep", 1)
     command("md", "archive", "net@1")
     assert "removed 1 file (7 B)" in command("md", "purge", "net@1")
-    assert json.loads(command("md", "delete", runs[0].id, "--json"))["deleted"] == runs[0].id
-    command("md", "delete", "--filter", "params.lr = 1", "--yes")
+    assert json.loads(command("md", "delete", runs[0].id, "--cascade", "--json"))["deleted"] == runs[0].id
+    command("md", "delete", "--filter", "params.lr = 1", "--cascade", "--yes")
     assert "synod.experiment:exp" in command("md", "delete", "exp", status=3)
     assert "draft" not in command("md", "cancel", runs[2].id, status=5)
     command("md", "delete", "synod.experiment:exp", "--cascade", "--keep-files")
@@ -96,6 +96,6 @@ def test_a_restored_store_never_collects_the_files_of_the_original(root, tmp_pat
     command(*group, "backup", tmp_path / "backup")
     (tmp_path / "store").rename(tmp_path / "original")  # the copy even gets the same directory
     command(*group, "restore", tmp_path / "backup")
-    assert "net@1 is purged" in command("md", "delete", "--filter", "id > 0", "--yes")
+    assert "net@1 is purged" in command("md", "delete", "--filter", "id > 0", "--cascade", "--yes")
     command("md", "gc", "--grace", 0, "--unregistered", "--legacy")
     assert contents(root) == [b"plot", b"weights"]

@@ -241,7 +241,7 @@ async def test_a_native_version_follows_uploads_into_its_directory(site, tmp_pat
     await site.file("PUT", f"{await site.download_uri('net@1')}/MLmodel", b"flavors")
     assert await site.version("net@1") == {"weights": b"patched", "MLmodel": b"flavors"}
     await assert_intact(site, tmp_path)
-    await site.md.delete(run.id)
+    await site.md.delete(run.id, cascade=True)
     assert contents(site.root) == []
 
 

@@ -150,7 +150,7 @@ async def test_a_version_without_a_manifest_keeps_the_natively_logged_files_that
     for target in (weights, run.id):
         with pytest.raises(Referenced, match="m@1"):
             await md.delete(target, keep="models")
-    await md.delete(run.id)
+    await md.delete(run.id, cascade=True)
     assert contents(root) == []
 
 

@@ -51,9 +51,8 @@ def test_the_text_of_none_or_a_list_counts_only_if_a_constant_is_all_of_it(sweep
         "NOT params.p = 'adam'",
         "params.p NOT IN ('adam', '[]')",
         "params.p NOT LIKE 'a%'",
-        "params.p ILIKE '%n%'",
     ],
 )
-def test_a_deletion_spares_a_run_with_none_unless_the_filter_names_it(lab, sweep, source):
+def test_none_differs_from_every_constant_and_a_missing_parameter_from_none(lab, sweep, source):
     lab.delete_all("Train", source)
-    assert sweep("params.p IS NULL") == {"0", "without"}
+    assert sweep("params.p IS NULL") == {"without"}

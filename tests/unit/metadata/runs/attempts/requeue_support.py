@@ -31,7 +31,7 @@ class Job:
 
     @property
     def run(self):
-        (run,) = self.md.find("synod.run")
+        (run,) = self.md.find("synod.run", deleted=True)
         return run
 
     def values(self, name="loss"):

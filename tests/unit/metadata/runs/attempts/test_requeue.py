@@ -331,7 +331,7 @@ def test_a_deletion_by_name_is_refused_if_other_runs_have_that_name(job, monkeyp
 
 
 def test_bad_arguments_are_refused(job):
-    for options in ({"key": ""}, {"key": True}, {"resume": 1}, {"rank": -1}, {"key": None, "resume": "job-1"}):
+    for options in ({"key": ""}, {"key": True}, {"resume": 1}, {"rank": -1}):
         with pytest.raises(InvalidValue):
             job.start(**options)
 

@@ -227,7 +227,7 @@ def test_a_detached_attempt_takes_what_was_cut_off_with_its_lineage(job, save):
     detached = job.md.detach_attempt(source, 1)
     assert job.md.detach_attempt(source, 1).id == detached.id
     assert contents(job, run=source) == ["pre 1", "cool 1"]
-    job.md.delete(source)
+    job.md.delete(source, cascade=True)
     moved = job.md.model_versions("net")
     assert [(each.version, each.is_cut_off, synod.download(each, **where(job)).read_text()) for each in moved] == [
         ("3", False, "pre 2"),

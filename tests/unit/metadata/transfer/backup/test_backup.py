@@ -116,7 +116,7 @@ def test_a_restored_copy_in_the_same_root_has_its_own_files_and_collects_them(md
         team.gc(grace_s=0, unregistered=True, legacy=True)
         run = team.by_name("Train", "a")
         assert (content_of(team.files(run)[NOTES]), team.check_files().faults) == (b"a", [])
-        team.delete(run)
+        team.delete(run, cascade=True)
         team.gc(grace_s=0)
         assert files_in(root) == originals
 
@@ -127,7 +127,7 @@ def test_a_run_that_is_deleted_during_a_backup_is_saved_whole(md, backup, monkey
     save_files = creation.SnapshotWriter._save_files
 
     async def delete_first(writer, *arguments):
-        await writer._metadata.delete(run)
+        await writer._metadata.delete(run, cascade=True)
         await writer._metadata.gc(grace_s=0)
         return await save_files(writer, *arguments)
 

@@ -80,7 +80,7 @@ def test_a_deleted_run_comes_back_with_the_versions_that_it_still_had(md, backup
             run.log_model(tmp_path / "weights", "net")
     md.backup(backup)
     md.prune(run.id, pattern="net")
-    md.delete(run.id)
+    md.delete(run.id, cascade=True)
     assert md.restore(backup, models="net").imported.revived == []
     assert md.restore(backup, **selection).imported.revived == ["net@5"]
     assert contents(md) == WHOLE | {"5": b"last"}
