@@ -26,6 +26,7 @@ REASONS = {
         Metadata.model_versions, Metadata.protection,
         Metadata.versions, Metadata.watch, Metadata.find_beside, Run.recorder, md protect,
         md audit, md check, md download, md export, md find, md history, md lineage, md ls, md metrics, md runs,
+        Run.curves, Run.files, Run.models, synod.get_version, synod.versions,
         synod.get_run, md show, md types, md usage, md versions,
         POST experiments/search, POST experiments/search-datasets, POST runs/search, POST logged-models/search,
         POST registered-models/get-latest-versions, POST traces/batchGetInfos, POST traces/search, POST traces/metrics,
@@ -39,7 +40,7 @@ REASONS = {
         Metadata.add_parent, Metadata.associate, Metadata.attribute, Metadata.define_type, Metadata.execution,
         Metadata.load, Metadata.package, Metadata.put_artifact, Metadata.put_context, Metadata.put_execution,
         Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
-        POST runs/log-inputs
+        POST runs/log-inputs, synod.publish
     """,
     "it reads or copies attempts and forks; see tests/unit/metadata/runs/attempts/test_attempts.py": """
         Metadata.attempt_metrics, Metadata.attempts, Metadata.detach_attempt, Metadata.fork_source, Metadata.forks,

@@ -63,7 +63,7 @@ def test_native_and_mlflow_runs_share_one_frame(md, where):
         ["m1", "COMPLETE", 1e-5, 0.125, "b"],
     ]
     assert frame["params.seed"].tolist() == [SEED, pd.NA, pd.NA]
-    assert frame["params.net.layers"].iloc[0] == [1, 2]
+    assert frame["params.net.layers"].iloc[0] == (1, 2)
     assert not [name for name in frame if "synod.param" in name]
     assert md.runs("it's", at=frame.attrs["revision"]).equals(frame)
     assert len(md.runs("it's", deleted=True)) == 4
