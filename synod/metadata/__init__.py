@@ -13,8 +13,8 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 ``docs/internals/metadata.md`` describes the guarantees and the key layout.
 """
 
-from synod.metadata.api.logged_run import LoggedRun
-from synod.metadata.api.logged_version import LoggedVersion
+from synod.metadata.api.live_run import LiveRun
+from synod.metadata.api.logged_run import LoggedRun, LoggedVersion
 from synod.metadata.assets.promotion_watch import PromotionWatch
 from synod.metadata.bulk_load import Load
 from synod.metadata.maintenance.space.reports import Deletion, Usage
@@ -112,6 +112,7 @@ __all__ = [
     "PromotionStream",
     "Run",
     "SyncRun",
+    "LiveRun",
     "LoggedRun",
     "LoggedVersion",
     "Output",

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, Self, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, overload
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
@@ -17,8 +17,6 @@ from synod.datasets.interfaces import OpenedVersion
 from synod.metadata.delegation import delegate, facade, forward
 from synod.metadata.model import COMPLETE, Artifact, Ref, Version
 from synod.metadata.model.errors import WrongState
-from synod.metadata.model.results import Curves
-from synod.metadata.objects.params import nest
 from synod.metadata.runs.lifecycle.outputs import Output
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.tracking.processes.cells import CELLS
@@ -29,11 +27,6 @@ from synod.metadata.tracking.processes.worker import Participant
 from synod.metadata.tracking.recorder import Frame, Recorder
 from synod.metadata.tracking.run import NOT_STARTED, Run
 from synod.metadata.tracking.starter import RunStarter
-
-if TYPE_CHECKING:
-    from synod.metadata.api.live_reader import LiveReader
-    from synod.metadata.api.logged_run import LoggedRun
-    from synod.metadata.api.logged_version import LoggedVersion
 
 P = ParamSpec("P")
 
@@ -58,28 +51,12 @@ def _storing(
     return call
 
 
-def _as_version(
-    method: Callable[Concatenate[SyncRun, P], Artifact | None],
-) -> Callable[Concatenate[SyncRun, P], LoggedVersion | None]:
-    @functools.wraps(method)
-    def call(self: SyncRun, /, *args: P.args, **kwargs: P.kwargs) -> LoggedVersion | None:
-        artifact = method(self, *args, **kwargs)
-        return None if artifact is None else self._reader.version(artifact)
-
-    return call
-
-
 @facade
 class SyncRun:
-    """A live run, created by `start_run`, `Metadata.execution` or `Metadata.resume`.
+    """A live run, created by `Metadata.execution` or `Metadata.resume`. `start_run` returns its subclass `LiveRun`.
 
     What it logs goes to a spool on local disk, and is uploaded from there exactly once. Forked children and processes
-    that unpickle it are *workers*: they log to it, and cannot declare outputs or end it. `Run` logs the same way under
-    asyncio.
-
-    It reads like a `LoggedRun`. Each read uploads what was logged and asks the store, so keep reads out of inner loops.
-    Without the store, `params`, `config`, `metrics`, `tags` and `state` are what this process has logged, and the other
-    reads raise an error.
+    that unpickle it are *workers*: they log to it, and cannot declare outputs or end it. `Run` is the same for asyncio.
     """
 
     def __init__(
@@ -136,69 +113,6 @@ class SyncRun:
     is_owner = forward("_started", Run.is_owner)
     pending = forward("_started", Run.pending)
 
-    @property
-    def _reader(self) -> LiveReader:
-        from synod.metadata.api.live_reader import LiveReader  # a fetched run logs through this class in turn
-
-        return LiveReader(self)
-
-    @property
-    def state(self) -> str:
-        """``RUNNING``, ``COMPLETE``, ``FAILED`` or ``CANCELED``."""
-        return self._reader.values().state
-
-    @property
-    def params(self) -> dict[str, Any]:
-        """Its parameters, by dotted name."""
-        return self._reader.values().params
-
-    @property
-    def config(self) -> dict[str, Any]:
-        """Its parameters, nested again at the dots of their names."""
-        return nest(self.params)
-
-    @property
-    def metrics(self) -> dict[str, float]:
-        """The last value of each metric."""
-        return self._reader.values().metrics
-
-    @property
-    def tags(self) -> dict[str, str]:
-        """Its tags."""
-        return self._reader.values().tags
-
-    @property
-    def inputs(self) -> list[Artifact]:
-        """What it has used, as in `LoggedRun.inputs`."""
-        return self._reader.stored().inputs
-
-    @property
-    def outputs(self) -> list[Artifact]:
-        """What it has published, as in `LoggedRun.outputs`."""
-        return self._reader.stored().outputs
-
-    @property
-    def parent(self) -> LoggedRun | None:
-        """Its parent run, if it has one."""
-        return self._reader.stored().parent
-
-    @property
-    def children(self) -> list[LoggedRun]:
-        """Its child runs, without those that are marked as deleted."""
-        return self._reader.stored().children
-
-    def curves(self, *names: str, shared: bool = False) -> Curves:
-        """Return all points of the named metrics, or of all, as `LoggedRun.curves` does."""
-        return self._reader.stored().curves(*names, shared=shared)
-
-    def files(self) -> dict[str, Artifact]:
-        """Return the files and directories that the run has logged, by name."""
-        return self._reader.stored().files()
-
-    def models(self, name: str | None = None, *, order_by: str | None = None) -> list[LoggedVersion]:
-        """Return the versions that the run has logged, as `LoggedRun.models` does."""
-        return self._reader.stored().models(name, order_by=order_by)
-
     @overload
     def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None: ...
     @overload
@@ -223,7 +137,7 @@ class SyncRun:
     set_tags = delegate("_for_logging", Run.set_tags)
 
     log_artifact = _storing(Run.log_artifact, Recorder.store_artifact)
-    log_model = _as_version(_storing(Run.log_model, Recorder.store_model))
+    log_model = _storing(Run.log_model, Recorder.store_model)
 
     def log_input(self, ref: Ref | OpenedVersion | os.PathLike[str] | Frame, *, role: str = "") -> None:
         """See `Run.log_input`: such a name is resolved now. That waits up to 5 s, and not during a known outage."""
@@ -367,9 +281,9 @@ class SyncRun:
         return None if self._run is None else self._run._repr_html_()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _as_worker, (self._metadata, self._started)
+        return _as_worker, (self._metadata, self._started, type(self))
 
 
-def _as_worker(metadata: SyncMetadata, run: Run) -> SyncRun:
+def _as_worker(metadata: SyncMetadata, run: Run, cls: type[SyncRun] = SyncRun) -> SyncRun:
     """Unpickle a run. Its ``with`` block neither starts nor ends it."""
-    return SyncRun(metadata, lambda _: run, on_end=lambda: None, run=run)
+    return cls(metadata, lambda _: run, on_end=lambda: None, run=run)

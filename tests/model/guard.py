@@ -26,7 +26,7 @@ REASONS = {
         Metadata.model_versions, Metadata.protection,
         Metadata.versions, Metadata.watch, Metadata.find_beside, Run.recorder, md protect,
         md audit, md check, md download, md export, md find, md history, md lineage, md ls, md metrics, md runs,
-        Run.curves, Run.files, Run.models, synod.get_version, synod.versions,
+        synod.get_version, synod.versions,
         synod.get_run, md show, md types, md usage, md versions,
         POST experiments/search, POST experiments/search-datasets, POST runs/search, POST logged-models/search,
         POST registered-models/get-latest-versions, POST traces/batchGetInfos, POST traces/search, POST traces/metrics,

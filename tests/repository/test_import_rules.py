@@ -145,6 +145,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
     for path in sorted((ROOT / "synod/metadata").rglob("*.py")):
         # These publish or open data sets; the port of the local store names the client's frames.
         with_data = [
+            "api/logged_run.py",
             "assets/contents.py",
             "assets/pinned_files.py",
             "assets/stored_files.py",
@@ -156,6 +157,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
             "store.py",
             "sync.py",
             "tracking/artifacts/files.py",
+            "tracking/artifacts/input_digests.py",
             "tracking/artifacts/tree_downloads.py",
             "transfer/backup/placement.py",
             "uploads/manifests.py",

@@ -21,8 +21,8 @@ from synod.metadata.api.connection import (
     resolve_url,
     with_connection,
 )
-from synod.metadata.api.logged_run import LoggedRun, read_logs
-from synod.metadata.api.logged_version import LoggedVersion
+from synod.metadata.api.live_run import LiveRun
+from synod.metadata.api.logged_run import LoggedRun, LoggedVersion, read_logs
 from synod.metadata.api.run_names import find_files
 from synod.metadata.assets.promotions import PROMOTIONS_MAX
 from synod.metadata.backend import Backend
@@ -133,7 +133,7 @@ def start_run(
     ttl_s: float = TTL_S,
     exit_timeout_s: float | None = None,
     prefix: str = PREFIX,
-) -> SyncRun:
+) -> LiveRun:
     """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
 
     If the store is unreachable, the run still starts, and is uploaded when the store is back. On a terminal and in a
@@ -303,7 +303,7 @@ def _external_id(parent: object) -> str:
     return (begin and begin.external_id) or ""
 
 
-def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
+def _start_on(store: Store, prefix: str, spec: RunSpec) -> LiveRun:
     """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
@@ -327,7 +327,7 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
         else:
             CONNECTIONS.release(store)
 
-    run = SyncRun(Metadata(store, prefix=prefix), lambda metadata: Run(metadata.backend, spec), on_end=release)
+    run = LiveRun(Metadata(store, prefix=prefix), lambda metadata: Run(metadata.backend, spec), on_end=release)
     registrations = ExitStack()
     run._start()
     if run.is_owner:

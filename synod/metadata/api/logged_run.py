@@ -1,4 +1,4 @@
-"""`LoggedRun`, the run that `synod.get_run` returns: to read, and to add an evaluation to."""
+"""`LoggedRun` and `LoggedVersion`: a stored run and a stored version, each of which leads to the other."""
 
 from __future__ import annotations
 
@@ -6,30 +6,34 @@ import json
 import os
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
+
+import msgspec
 
 from replica.extras import install_command
 from synod.metadata.api.connection import Connection, on_backend
 from synod.metadata.api.guest import join_as_guest
-from synod.metadata.api.logged_version import LoggedVersion
 from synod.metadata.api.run_names import find_files, find_run
 from synod.metadata.assets.media_names import parse_media_name
 from synod.metadata.backend import Backend
 from synod.metadata.metrics.names import flatten_metric, is_system_metric
 from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import (
+    DESCRIPTION_TAG,
     FILE_TYPE,
     SPELLING_TAG_PREFIX,
     Artifact,
     Execution,
     MetricSummary,
     Ref,
+    asset_name_of,
     is_deleted,
+    is_model_version,
     now_ms,
 )
 from synod.metadata.model.arguments import as_dict
 from synod.metadata.model.display import object_repr
-from synod.metadata.model.errors import MissingLibrary, NotFound, WrongState
+from synod.metadata.model.errors import InvalidValue, MissingLibrary, NotFound, WrongState
 from synod.metadata.model.homes import choose_home
 from synod.metadata.model.results import Curves
 from synod.metadata.objects.params import nest
@@ -49,6 +53,8 @@ from synod.metadata.tracking.run import run_config
 
 if TYPE_CHECKING:
     import pandas as pd
+
+    from synod.datasets.content import Data
 
 R = TypeVar("R")
 
@@ -286,9 +292,10 @@ class LoggedRun:
         metrics: Mapping[str, Any] | None = None,
     ) -> LoggedVersion | None:
         """Add the next version of a model to the run. It has only the ``metrics`` given. See `SyncRun.log_model`."""
-        return self._as_guest(
+        artifact = self._as_guest(
             lambda run: run.log_model(path, name, aliases=aliases, properties=properties, step=step, metrics=metrics)
         )
+        return None if artifact is None else self._version(artifact)
 
     def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """Add or replace parameters. See `SyncRun.log_params`."""
@@ -356,6 +363,118 @@ class LoggedRun:
     def logs(self) -> str:
         """Return the run's output and tracebacks. See `synod.logs`."""
         return self._connection.call(lambda metadata: read_logs(metadata, self.id, self._storage_options))
+
+
+class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
+    """A version of a model or a data set, from `get_version`, `versions`, `publish`, or a run.
+
+    It is an `Artifact`, whose fields, such as ``name``, ``version``, ``step``, ``metrics`` and ``digest``, are as of
+    the call that returned it. The members below read the store.
+    """
+
+    @classmethod
+    def _of(cls, artifact: Artifact, connection: Connection, storage_options: Mapping[str, Any] | None = None) -> Self:
+        version = cls(**msgspec.structs.asdict(artifact))
+        vars(version).update(connection=connection, storage_options=storage_options)
+        return version
+
+    @property
+    def _connection(self) -> Connection:
+        connection: Connection = vars(self)["connection"]
+        return connection
+
+    @property
+    def _storage_options(self) -> Mapping[str, Any] | None:
+        return vars(self).get("storage_options")
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Artifact) and msgspec.structs.astuple(self) == msgspec.structs.astuple(other)
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A pickle holds no credentials. The process that loads it uses its own."""
+        return _rebuild, (Artifact(**msgspec.structs.asdict(self)), self._connection.url, self._connection.prefix)
+
+    def __copy__(self) -> Self:
+        return self._of(self, self._connection, self._storage_options)
+
+    @property
+    def run(self) -> LoggedRun | None:
+        """The run that has logged or published it; None if there was none, or that is permanently deleted."""
+
+        def read(metadata: Metadata) -> list[Execution]:
+            return on_backend(metadata, lambda each: each.reader.neighbours(self, EdgeCode.PRODUCERS, None, Execution))
+
+        producers = self._connection.call(read)
+        return LoggedRun(self._connection, producers[0], None, self._storage_options) if producers else None
+
+    @property
+    def aliases(self) -> list[str]:
+        """The aliases that point at it, such as ``["production"]``."""
+
+        def read(metadata: Metadata) -> dict[str, int]:
+            revision = metadata.revision()
+            return on_backend(metadata, lambda each: each.aliases.words_at(asset_name_of(self), [self.id], revision))
+
+        return list(self._connection.call(read))
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """Its tags."""
+        return self._connection.call(lambda metadata: metadata.tags(self.id))
+
+    @property
+    def description(self) -> str:
+        """Its description, as in the console and in MLflow's API; empty if it has none."""
+        return self.tags.get(DESCRIPTION_TAG, "")
+
+    def set_tags(self, tags: Mapping[str, str | None]) -> None:
+        """Set tags of the version; None removes one."""
+        self._connection.call(lambda metadata: metadata.tag(self.id, tags))
+
+    def set_description(self, text: str) -> None:
+        """Replace the description."""
+        self.set_tags({DESCRIPTION_TAG: text or None})
+
+    def log_metrics(self, metrics: Mapping[str, Any]) -> None:
+        """Score a model's version. A value replaces that of the same name, also in this object's ``metrics``.
+
+        Raises:
+            InvalidValue: a value is no number, or this is no version of a model; nothing was added.
+
+        Examples:
+            >>> synod.get_version("classifier@1").log_metrics({"test_acc": 0.9})
+            >>> synod.get_version("classifier@1").metrics
+            {'loss': 1.0, 'test_acc': 0.9}
+        """
+        values = _flatten(metrics)
+
+        def score(metadata: Metadata) -> Artifact:
+            if not is_model_version(metadata.get(self.id)):
+                raise InvalidValue(f"{self.label} is purged, or no version of a model, so it takes no scores")
+            # The point with the highest step counts, whatever the clocks of those who score it say.
+            steps = {name: each.step + 1 for name, each in metadata.summaries([self.id])[self.id].items()}
+            metadata.log_metrics(self.id, {name: [(steps.get(name, 0), value, now_ms())] for name, value in values})
+            return metadata.resolve(str(self.id))
+
+        current = self._connection.call(score)
+        for field in ("metrics", "metric_origins", "metric_datasets"):
+            msgspec.structs.force_setattr(self, field, getattr(current, field))
+
+    def download(self, *, target: str | os.PathLike[str] | None = None) -> Path:
+        """Download its files, and return their local path. See `synod.download`."""
+        files, options = self._connection.call(lambda md: find_files(md, self.id, None, self._storage_options))
+        return fetch_files(files, target, options)
+
+    def open(self) -> Data:
+        """Open a data set's files and the table in them: ``version.open().to_pandas()``. Nothing is read yet."""
+        return self._connection.call(lambda metadata: metadata.open(self.id, storage_options=self._storage_options))
+
+
+def _rebuild(artifact: Artifact, url: str, prefix: str) -> LoggedVersion:
+    return LoggedVersion._of(artifact, Connection.to(url, prefix))
 
 
 def _read_snapshot(metadata: Metadata, run: Execution) -> _Snapshot:

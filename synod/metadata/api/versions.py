@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from synod.metadata.api.connection import Connection
-from synod.metadata.api.logged_version import LoggedVersion
+from synod.metadata.api.logged_run import LoggedVersion
 from synod.metadata.model import PURGED, Artifact, AssetKind, Bump, Ref
 from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.objects.input_records import enclosing_run

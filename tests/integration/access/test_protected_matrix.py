@@ -80,6 +80,7 @@ RUN_CALLS = {
     "set_tags": lambda run, _: run.set_tags({"synod.stage": "Production"}),
 }
 FUNCTIONS = {
+    "publish": lambda: synod.publish("net", {"weight": [1]}),
     "rollback": lambda: synod.rollback("net", stage="Production"),
     "set_alias": lambda: synod.set_alias(ALIAS, 2),
     "start_run": lambda: synod.start_run(ALIAS).finish(),

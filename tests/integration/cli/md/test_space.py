@@ -57,7 +57,9 @@ def test_the_commands_preview_delete_and_collect(root):
     assert ["total", "6", "33", "B"] in [line.split() for line in command("md", "usage").splitlines()]
     for arguments in (["delete"], ["delete", "--filter", "id > 0"], ["gc", "--grace", "7"]):
         command("md", *arguments, status=2)
-    assert "would remove 4 files (22 B)" in command("md", "delete", "--filter", "params.lr > 0", "--cascade", "--dry-run")
+    assert "would remove 4 files (22 B)" in command(
+        "md", "delete", "--filter", "params.lr > 0", "--cascade", "--dry-run"
+    )
     assert "nothing to remove" in command("md", "prune", runs[0].id, "--keep", 1)
     command("md", "archive", "net@1")
     assert "removed 1 file (7 B)" in command("md", "purge", "net@1")

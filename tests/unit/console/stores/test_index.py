@@ -6,6 +6,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from synod.metadata.index.engine import DerivedIndex
+from synod.metadata.objects.params import put_params
 from tests.unit.console.stores.index_support import SEARCH
 
 
@@ -55,6 +56,6 @@ async def test_a_grouped_table_follows_changes_and_reloads_only_those(console):
         loads = statistics.search_loads
         assert "adam" in (await console.get("/runs?group=params.optimizer")).text
     assert statistics.search_loads == loads
-    await md.log_params(run.id, {"optimizer": "lion"})
+    await put_params(md.backend.db, "log parameters", run.id, {"optimizer": "lion"})
     assert "adam" not in (await console.get("/runs?group=params.optimizer")).text
     assert statistics.search_loads == loads + 2  # the preview, and the grouping field

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 import synod
-from synod.metadata import AliasMoved, InvalidValue, NotFound
+from synod.metadata import AliasMoved, NotFound
 from synod.metadata.model import SERIAL_BITS
 from synod.metadata.tracking import connections
 
