@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import ssl
 import weakref
-from collections.abc import Iterable, Mapping
-from contextlib import closing
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from synod.filestore.http_proxy import proxy_for
@@ -24,8 +24,8 @@ ANSWER_TIMEOUT_S: Final = 60.0
 IDLE_S: Final = 2.0
 """An older connection is not reused, because its server may be about to close it."""
 
-_Transports: TypeAlias = "dict[tuple[int, str], httpx.HTTPTransport]"
-"""By process id and proxy. A forked child must not use its parent's sockets, or wait for its locks."""
+_Transports: TypeAlias = "dict[tuple[int, str], list[httpx.HTTPTransport]]"
+"""The unused ones, by process id and proxy. A forked child must not use its parent's sockets, or wait for its locks."""
 
 
 class Reply(NamedTuple):
@@ -52,6 +52,7 @@ class HttpConnections:
 
     def __init__(self, authority: str = "") -> None:
         self._authority = authority
+        self._context: ssl.SSLContext | None = None
         self._transports: _Transports = {}
         weakref.finalize(self, _close_own, self._transports)
 
@@ -72,22 +73,33 @@ class HttpConnections:
         timeouts = httpx.Timeout(timeout_s, connect=CONNECT_TIMEOUT_S).as_dict()
         try:
             request = httpx.Request(method, url, headers=headers, content=body, extensions={"timeout": timeouts})
-            with closing(self._transport(proxy).handle_request(request)) as response:
+            with self._borrow(proxy) as transport, closing(transport.handle_request(request)) as response:
                 return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
         except (httpx.TransportError, httpx.InvalidURL) as error:
             failure = RequestFailed(str(error) or type(error).__name__)
             failure.is_transient = "CERTIFICATE_VERIFY_FAILED" not in str(error)
             raise failure from error
 
-    def _transport(self, proxy: str) -> httpx.HTTPTransport:
+    @contextmanager
+    def _borrow(self, proxy: str) -> Iterator[httpx.HTTPTransport]:
+        """Lend a transport to one request.
+
+        Threads must not share one: it takes a connection that has just got another thread's response for one that the
+        server has closed, and closes it under that thread.
+        """
         import httpx
 
-        key = os.getpid(), proxy
-        if key not in self._transports:
-            limits = httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=IDLE_S)
-            transport = httpx.HTTPTransport(verify=self._tls_context(), limits=limits, proxy=proxy or None)
-            self._transports.setdefault(key, transport)  # of two threads, the first wins
-        return self._transports[key]
+        unused = self._transports.setdefault((os.getpid(), proxy), [])
+        try:
+            transport = unused.pop()
+        except IndexError:
+            self._context = self._context or self._tls_context()
+            limits = httpx.Limits(keepalive_expiry=IDLE_S)
+            transport = httpx.HTTPTransport(verify=self._context, limits=limits, proxy=proxy or None)
+        try:
+            yield transport
+        finally:
+            unused.append(transport)
 
     def _tls_context(self) -> ssl.SSLContext:
         context = ssl.create_default_context()
@@ -102,6 +114,7 @@ class HttpConnections:
 
 
 def _close_own(transports: _Transports) -> None:
-    for (pid, _), transport in transports.items():
+    for (pid, _), unused in transports.items():
         if pid == os.getpid():
-            transport.close()
+            for transport in unused:
+                transport.close()
