@@ -133,6 +133,7 @@ class ForwardingClient:
             state.login,
             state.position,
             takes_position,
+            self._store.engine.access.is_remote(caller.peer, caller.local),
         )
         resumes = state.position is not None
         with self._upstreams.channel(peer) as channel:

@@ -88,3 +88,5 @@ class CallHeader(msgspec.Struct, frozen=True):
     """Only for `RESUME`."""
     takes_position: bool = False
     """The origin answers `HANDOVER`."""
+    is_remote: bool = False
+    """The origin's `AccessControl.is_remote` for the client."""

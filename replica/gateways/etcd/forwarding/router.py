@@ -133,7 +133,7 @@ class Router:
         return Unavailable(reason)
 
     async def _check_machine(self, method: Method, caller: Caller) -> None:
-        """Refuse a client of another machine while authentication is off. An upstream cannot tell where it is."""
+        """Refuse a client of another machine while authentication is off."""
         if not self._admission.refuses_machine(caller):
             return
         access = self._store.engine.access

@@ -26,6 +26,7 @@ from replica.gateways.etcd.responses import EncodedResponse
 from replica.gateways.etcd.services import CallerInfo, CallLogin, CallState, Method, serialize
 from replica.gateways.store import Store
 from replica.node.availability import Condition
+from replica.node.clients.access_control import OWN_MACHINE_ONLY
 from replica.node.config.shared import missing_protections
 from replica.rpc import Call, RpcError, Server, Status
 from replica.rpc.handlers import Context
@@ -141,6 +142,14 @@ class ForwardingServer:
         certificate = {"x509_common_name": [header.certificate.encode()]} if header.certificate else {}
         return method, CallerInfo(header.metadata, certificate, header.peer), header.login
 
+    async def _check_machine(self, header: CallHeader) -> None:
+        """Refuse a client of another machine while authentication is off. A sick origin may have missed its end."""
+        access = self._engine.access
+        if header.is_remote and not access.required:
+            await access.catch_up()
+            if not access.required:
+                raise RpcError(Status.PERMISSION_DENIED, f"synod: {OWN_MACHINE_ONLY}")
+
     async def _forward(self, messages: AsyncIterator[bytes], context: Context) -> None:
         try:
             header = _decode(await anext(messages, b""), CallHeader)
@@ -154,11 +163,13 @@ class ForwardingServer:
                 request = (_parse(method, message) async for message in messages)
             else:
                 request = _parse(method, await anext(messages, b""))
+            await self._check_machine(header)
             if not method.streams:
                 await self._serve_unary(method, request, caller, state, context, hands_back=header.takes_position)
                 return
             async with aclosing(self._admission.run_stream(method, request, caller, login)) as responses:
                 async for response in responses:
+                    await self._check_machine(header)
                     await self._send(deque([serialize(response)]), context)
         except Interrupted as error:
             if state.position is None or header.position is not None:  # the origin has all that it needs

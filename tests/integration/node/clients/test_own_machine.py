@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import password_token
 from replica.client import PermissionDenied, Unauthenticated, connect_async
 from replica.node.errors import BadSecurity
 from replica.rpc import Channel, RpcError, Status, TlsFiles
@@ -138,6 +139,31 @@ async def test_disabling_authentication_locks_no_caller_out_and_ends_the_streams
             assert await watch.next() is Status.PERMISSION_DENIED
             leader = await site.cluster.leader()
             await eventually(lambda: all(each.credentials is None for each in leader.engine.sessions._streams), "end")
+
+
+@pytest.mark.heavy
+async def test_a_sick_replica_that_has_missed_the_end_of_authentication_lets_no_other_machine_in(start):
+    async with start(enable_fault_injection=True) as site, site.channel(site.own) as own:
+        await site.enable(site.own)
+        (sick,) = (each for each in await site.cluster.followers() if each.config.replica != 1)
+        await eventually(lambda: sick.engine.access.enabled, "authentication")
+        login, lagging = [("authorization", f"Bearer {password_token(*ROOT.values())}")], sick.config.replica
+        request = wire.InjectFaultsRequest(links=[{"peer": lagging, "blocked": True}])
+        for replica in site.cluster.members.keys() - {lagging}:
+            async with site.channel(site.cluster.members[replica][1]) as channel:
+                await wire.admin_stub(channel).InjectFaults(request, metadata=login)
+        async with site.channel(site.cluster.members[lagging][1]) as remote:
+            at_home, etcd = UsersClient(own), UsersClient(remote)
+            await at_home("", "Authenticate", name="root", password="secret")
+            await at_home("root", "Put", key=b"k", value=b"secret")
+            await eventually(lambda: sick._gateway._router._upstreams.current, "an upstream")
+            await at_home("root", "AuthDisable")
+            await at_home("", "Put", key=b"k", value=b"secret")
+            for method in ("Range", "Put"):
+                with pytest.raises(RpcError, match=REFUSAL):
+                    await etcd("", method, key=b"k")
+            watch = etcd.stream("", "Watch", pb.WatchRequest(create_request={"key": b"k"}))
+            assert (await watch.next(), sick.engine.access.enabled) == (Status.PERMISSION_DENIED, True)
 
 
 @pytest.mark.heavy
