@@ -16,6 +16,7 @@ import uvicorn
 from prometheus_client import start_http_server
 
 from replica.client.errors import InvalidArgument
+from replica.client.port import scheme_of
 from replica.text.addresses import join_address, split_address
 from synod.console.app import create_app
 from synod.console.auth.owner_only import OwnerOnlyProtocol
@@ -42,7 +43,7 @@ def serve(
             f"serving plain HTTP on {settings.host} would expose visitors' tokens: give --certificate and --key, "
             "or --plain behind a proxy that adds HTTPS"
         )
-    is_private = settings.endpoints.startswith("local:") and not settings.allow_other_users
+    is_private = scheme_of(settings.endpoints) in {"local", "file"} and not settings.allow_other_users
     if is_private and not is_loopback(settings.host):
         raise StartupError(
             f"the local store has no sign-in, so all who reach {settings.host} could read and change it: "

@@ -27,8 +27,10 @@ def test_a_socket_has_its_owner_until_it_is_closed():
         assert find_owner(*ends) is None
 
 
-def test_the_local_store_is_not_opened_to_the_network_unasked(tmp_path):
-    result = CliRunner().invoke(main, f"console --endpoints local:{tmp_path} --host 0.0.0.0 --plain --port 0")
+@pytest.mark.parametrize("scheme", ["local", "LOCAL", "file"])
+def test_the_local_store_is_not_opened_to_the_network_unasked(tmp_path, monkeypatch, scheme):
+    monkeypatch.setattr("synod.console.server._listen", lambda *_: pytest.fail("it listens"))
+    result = CliRunner().invoke(main, f"console --endpoints {scheme}:{tmp_path} --host 0.0.0.0 --plain --port 0")
     assert (result.exit_code, "--allow-other-users" in result.stderr) == (2, True)
 
 
