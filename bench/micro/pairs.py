@@ -71,7 +71,8 @@ class Side:
         self._processes = [replica.process for replica in cluster.layout.replicas]
 
     def _synod(self, *arguments: str) -> None:
-        environment = {**os.environ, "PYTHONPATH": str(self._tree)}
+        # `cluster up` chooses its cluster as the default store, which must not replace the user's choice.
+        environment = {**os.environ, "PYTHONPATH": str(self._tree), "SYNOD_HOME": str(self._scratch / "home")}
         subprocess.run(
             python_command("-m", "synod.cli", *arguments, cwd=self._scratch),
             cwd=self._scratch,
