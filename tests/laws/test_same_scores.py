@@ -73,7 +73,7 @@ class History:
 
     def scored_again(self):
         self.scores[number := self.rng.choice(list(self.scores))] = value = next(self._values)
-        self.world.md.log_metrics(f"net@{number}", {"f1": [(0, value)]})
+        synod.get_version(f"net@{number}", **self.world.address).log_metrics({"f1": value})
 
     def copied(self):
         number = self.rng.choice(list(self.scores))
@@ -101,6 +101,7 @@ def read_everywhere(world, number):
     listed = {
         "model_versions": md.model_versions("net"),
         "versions": md.versions("net"),
+        "synod.versions": synod.versions("net", **world.address),
         "find": md.find("synod.model"),
         "find_all": md.find_all("synod.model"),
         "lineage": md.lineage(identity).nodes.values(),
@@ -108,6 +109,10 @@ def read_everywhere(world, number):
     found = {way: next(each for each in objects if each.id == identity) for way, objects in listed.items()}
     found["set_alias"] = synod.set_alias("net@read", number, **world.address)
     found |= {"alias": md.resolve("net@read"), "get": md.get(identity), "by_name": md.by_name("synod.model", ref)}
+    found["get_version"] = version = synod.get_version("net@read", **world.address)
+    if run := version.run:
+        for way, objects in {"models": run.models(), "outputs": run.outputs}.items():
+            found[way] = next(each for each in objects if each.id == identity)
     scores = {way: each.metrics.get("f1") for way, each in found.items()}
     printed = {"md versions": world.cli("versions", "net"), "md find": world.cli("find", "synod.model", "")["items"]}
     printed["md show"] = [world.cli("show", ref)["object"]]

@@ -179,8 +179,8 @@ async def test_listings_go_beyond_one_page(storage, console, md):
 @every_storage
 async def test_deleted_runs_leave_no_files(storage, md):
     kept, deleted, collected = [await train(md, "runs") for _ in range(3)]
-    assert (await md.delete(deleted.id)).files.count == 2
-    await md.delete(collected.id, remove_files=False)
+    assert (await md.delete(deleted.id, cascade=True)).files.count == 2
+    await md.delete(collected.id, cascade=True, remove_files=False)
     report = await md.gc(grace_s=0)
     assert (report.files.count, report.files_left, report.errors) == (2, {}, [])
     assert sorted(storage.files().values()) == [4, 7]
@@ -236,7 +236,7 @@ async def test_brief_throttling_is_not_noticed(storage, console, md, tmp_path):
     run = await train(md, "throttled")
     assert fetch(run.model) == b"weights"
     assert (await backups.backup(md, tmp_path / "backup")).problems == []
-    assert (await md.delete(run.id)).errors == []
+    assert (await md.delete(run.id, cascade=True)).errors == []
     assert storage.files() == {}
 
 
@@ -268,7 +268,7 @@ def is_transfer(request):
 @pytest.mark.parametrize("failing", ["all", "stat"])
 async def test_an_outage_is_never_taken_for_missing_files(storage, md, tmp_path, failing):
     kept, deleted = await train(md, "kept"), await train(md, "deleted")
-    await md.delete(deleted.id, remove_files=False)
+    await md.delete(deleted.id, cascade=True, remove_files=False)
     before, file = storage.files(), kept.file.uri
 
     def is_stat(request):

@@ -3,7 +3,9 @@
 import gc
 import json
 import logging
+import os
 import sys
+from unittest import mock
 
 import lightning
 import torch
@@ -52,11 +54,11 @@ def main(example):
     torch.distributed.init_process_group("gloo")
     warnings, results = [], {}
     logging.getLogger("synod.datasets").addFilter(warnings.append)
-    with synod.connect("memory:") as store:
-        md = synod.Metadata(store)
-        md.publish(md.draft("dataset", "people", data={"id": range(192), "age": range(192)}))
+    store, path = f"file:store-{torch.distributed.get_rank()}", os.pathsep.join(sys.path)
+    with mock.patch.dict(os.environ, SYNOD_ENDPOINTS=store, PYTHONPATH=path):  # a child process verifies the store
+        synod.publish("people", {"id": range(192), "age": range(192)})
         for train in (plain, with_lightning, with_trainer):
-            exec(example, names := {"md": md, "torch": torch})
+            exec(example, names := {"synod": synod, "torch": torch})
             loaders = {"manual": names["loader"], "shard": torch.utils.data.DataLoader(names["rows"].shard(), 8)}
             for name, loader in loaders.items():
                 warnings.clear()

@@ -81,7 +81,7 @@ def test_versions_from_either_kind_of_file_reach_every_client_and_outlive_their_
             assert read_tree(synod.download(run, name)) == read_tree(tmp_path / "out/run" / name) == files
             assert files.items() <= read_tree(tmp_path / "out" / name).items()  # it adds registered_model_meta
 
-        md.delete(private.id)
+        md.delete(private.id, cascade=True)
         run_cli(release, "md", "delete", str(run.id), "--keep", "models")
         run_cli(release, "md", "gc", "--grace", "0s", "--unregistered", "--legacy")
         assert json.loads(run_cli(release, "md", "check", "--files", "--json"))
