@@ -114,3 +114,12 @@ def test_output_and_errors_belong_to_the_runs_of_the_newest_cell_that_used_one(t
     found = {name: (run.state, "".join(re.findall(r"<(\d)>", synod.logs(run)))) for name, run in runs.items()}
     assert found == {"a": ("COMPLETE", "125"), "b": ("FAILED", "467"), "c": ("FAILED", "67")}
     assert (tmp_path / "warnings").read_text().count("of an earlier cell is still running") == 1
+
+
+def test_a_cell_that_raised_and_is_run_again_leaves_no_complete_run_behind(tmp_path, monkeypatch):
+    variables = {"HOME": tmp_path, "SYNOD_HOME": tmp_path, "SYNOD_ENDPOINTS": f"file:{tmp_path}/store"}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, str(value))
+    cells = ["import synod", f"synod.start_run('crashed'); {CRASH}", "synod.start_run('repeated')"]
+    subprocess.run([sys.executable, "-c", SHELL, *cells], timeout=TIMEOUT_S, check=True)
+    assert [synod.get_run(name).state for name in ("crashed", "repeated")] == ["CANCELED", "COMPLETE"]
