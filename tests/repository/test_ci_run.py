@@ -15,7 +15,16 @@ from tests.support.trainings import wait_until
 pytestmark = pytest.mark.heavy
 
 ROOT = Path(__file__).resolve().parents[2]
-STEPS = ["check", "docs", "test", "test-heavy", "test-peers", "test-last-release", "test-make-bench"]
+STEPS = [
+    "check",
+    "check-newest-types",
+    "docs",
+    "test",
+    "test-heavy",
+    "test-peers",
+    "test-last-release",
+    "test-make-bench",
+]
 
 MAKE = """
 import os, signal, sys
