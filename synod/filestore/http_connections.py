@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from synod.filestore.errors import ContentError
 from synod.filestore.http_proxy import proxy_for
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ class HttpConnections:
         body: bytes | Iterable[bytes] | None = None,
         timeout_s: float = ANSWER_TIMEOUT_S,
     ) -> Reply:
-        """Send a request, and read its response. Raises `RequestFailed`, and the errors of a body."""
+        """Send a request, and read its response. Raises `RequestFailed`, `ContentError`, and the errors of a body."""
         import httpx
 
         proxy = proxy_for(url)
@@ -75,6 +76,8 @@ class HttpConnections:
             request = httpx.Request(method, url, headers=headers, content=body, extensions={"timeout": timeouts})
             with self._borrow(proxy) as transport, closing(transport.handle_request(request)) as response:
                 return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
+        except httpx.LocalProtocolError:  # its text quotes the header, which may be a token
+            raise ContentError("nothing was sent: the token or another header has a space or a line end") from None
         except (httpx.TransportError, httpx.InvalidURL) as error:
             failure = RequestFailed(str(error) or type(error).__name__)
             failure.is_transient = "CERTIFICATE_VERIFY_FAILED" not in str(error)

@@ -88,7 +88,7 @@ FUNCTIONS = {
 COMMANDS = (
     *("alias net@production --remove", "archive net@1", "attempts {run} --detach 1", "backup {scratch}/second"),
     *("cancel {run}", "delete {run} --cascade --yes", "gc --grace 0 --unregistered", "import {scratch}/export"),
-    *("protect", "prune {run} --keep 1 --pattern net", "publish net@2", "purge net@1"),
+    *("prune {run} --keep 1 --pattern net", "publish net@2", "purge net@1"),
     *("restore {scratch}/second --artifacts {root}", "relocate {root} {scratch} --force", "rollback net@production"),
     *("freeze off", "protect-alias production --lift", "protect-stage Production --lift", "move {run} further"),
     *("root {scratch}", "stage net@1 None", "sync", "tag net@1 synod.stage=Staging", "upgrade"),

@@ -6,7 +6,9 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import httpx
+import pytest
 
+from synod.filestore.errors import ContentError
 from synod.filestore.http_connections import HttpConnections
 
 THREADS = 4
@@ -50,3 +52,9 @@ def test_concurrent_requests_share_no_transport_and_later_ones_reuse_their_conne
             set(pool.map(lambda _: connections.request("GET", url, {}).body, range(THREADS))) for _ in "12"
         )
     assert (len(transports), len(first), second) == (THREADS, THREADS, first)
+
+
+def test_an_invalid_header_is_not_quoted():
+    with gathering_server() as url, pytest.raises(ContentError, match="nothing was sent") as raised:
+        HttpConnections().request("GET", url, {"Authorization": "Bearer secret "})
+    assert "secret" not in str(raised.value)

@@ -71,9 +71,9 @@ def run_client(script, endpoints, root, *arguments):
         return run_script(mlflow_python(), script, console.url, *arguments, cwd=root.parent, **quiet).split()
 
 
-def test_a_child_of_the_last_release_keeps_its_files_and_is_backed_up(shell, tmp_path):
+def test_a_child_of_release_0_10_keeps_its_files_and_is_backed_up(shell, tmp_path):
     root, restored = tmp_path / "home/artifacts", f"file:{tmp_path}/restored"
-    with releases.using_release(releases.released_sources(tmp_path / "release", releases.RELEASE_0_10)):
+    with releases.using_release(releases.data_writer_sources(tmp_path / "release", releases.RELEASE_0_10)):
         subprocess.run([sys.executable, "-c", TRAIN], check=True)
         home, uri = run_client(FIND + UPLOAD, "local:", root)
     assert home == "default"
@@ -112,11 +112,11 @@ synod.start_run("named", parent=parent, key="named", experiment="default", reope
 """
 
 
-def test_the_children_in_spools_of_the_last_release_stay_in_default(shell, tmp_path):
+def test_the_children_in_spools_of_release_0_10_stay_in_default(shell, tmp_path):
     with synod.start_run("cv", experiment="paper") as cv:
         synod.start_run("named", parent=cv, key="named").finish()
         synod.start_run("current", parent=cv, offline=True).finish()
-    with releases.using_release(releases.released_sources(tmp_path / "release", releases.RELEASE_0_10)):
+    with releases.using_release(releases.data_writer_sources(tmp_path / "release", releases.RELEASE_0_10)):
         subprocess.run([sys.executable, "-c", OFFLINE, str(cv.id)], check=True)
     shell("synod md sync")
     assert sorted(synod.runs()["name"]) == ["current", "cv", "earlier", "named"]
