@@ -8,6 +8,7 @@ from itertools import starmap
 
 from replica.client.errors import PermissionDenied
 from replica.kv.operations import prefix_end
+from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.root import ArtifactRoot, Entry, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.auth.rights import request_rights
@@ -57,5 +58,5 @@ async def check_pinned_listing(
             expected.add(Entry(child, None if is_nested else file.size))
             if not is_nested:
                 own_files[join(path, child)] = file
-    if set(entries) != expected or not await asyncio.to_thread(all, starmap(root.is_intact, own_files.items())):
+    if set(entries) != expected or not await run_verification(all, starmap(root.is_intact, own_files.items())):
         raise NoData(f"the pinned files of {record.artifact.name} at {path!r} are missing or damaged: restore them")

@@ -11,6 +11,7 @@ from cachetools import LRUCache
 from starlette.responses import Response
 
 from replica.client.errors import PermissionDenied
+from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.pinned import check_pinned_listing
 from synod.console.artifacts.responses import file_response
 from synod.console.artifacts.root import Entry, check_path, join
@@ -135,7 +136,7 @@ class ArtifactProxy:
         entries = await self.entries(store, path, revision)
         if found := await ProxyPaths(self._root, store, revision).version_of(path):
             if not found[1]:
-                await asyncio.to_thread(require_complete, self._root, found[0])
+                await run_verification(require_complete, self._root, found[0])
         elif pinned_copy(f"/{check_path(path)}"):
             stored, _ = await self._find_directory(store, check_path(path), revision)
             await check_pinned_listing(self._root, store.metadata.backend, stored, entries, revision)
@@ -173,7 +174,7 @@ class ArtifactProxy:
         if not entries and (model := await _find_model(store, owner, whole, revision)):
             files = await self._version_tree(paths, model.artifact)
             if model.artifact.asset and not model.inner:
-                await asyncio.to_thread(require_complete, self._root, model.artifact)
+                await run_verification(require_complete, self._root, model.artifact)
             return await asyncio.to_thread(files.entries, model.inner)
         return await asyncio.to_thread(with_thumbnails, owner.name, entries)
 

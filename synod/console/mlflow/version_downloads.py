@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 
+from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.tree import RunTrees, list_sizes
 from synod.console.mlflow.registry import VersionRequest
@@ -38,7 +39,7 @@ async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequ
         return {"artifact_uri": await asyncio.to_thread(_outside_uri, version, uri) if is_native else uri}
     if lists_files(version):
         await ProxyPaths(root, store, revision).scope.require(path)
-        await asyncio.to_thread(require_complete, root, version)
+        await run_verification(require_complete, root, version)
     elif owner := await ProxyPaths(root, store, revision).run_of(path):  # it has whatever its run has there
         tree = await trees.read(store.metadata.backend, owner.run, owner.directory, revision)
         if outside := [layer.uri for layer, stored in tree.logged_at(owner.name) if stored is None]:
@@ -118,4 +119,4 @@ async def check_listing(root: ArtifactRoot, store: MlflowStore, path: str, revis
         if root.path_of(version.uri.rpartition("/")[0]) == path and (
             group.kind != "mlflow" or version.uri.endswith("/")
         ):
-            await asyncio.to_thread(require_complete, root, version)
+            await run_verification(require_complete, root, version)

@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from replica.client import connect_async
+from synod.console.artifacts import digests
 from synod.console.artifacts.root import PendingFile
 from synod.console.mlflow import hashing, uploads, version_files
 from synod.datasets.content import Changed, NoData
@@ -335,6 +336,25 @@ async def test_two_stores_in_one_root_do_not_share_the_directory_of_a_native_id(
             await each.put(run, "model/w", b"%d" % number)
             await each.register(run, "model")
         assert [await each.version("net@1") for each in sites] == [{"w": b"0"}, {"w": b"1"}]
+
+
+@kinds("logged")
+async def test_downloads_that_wait_for_a_digest_read_each_file_once_and_block_nothing_else(site, kind, monkeypatch):
+    version = await site.register(await run_with_model(site, kind), "model")
+    clients, waiting, hashed, released = 40, set(), [], threading.Event()  # more than the default executor's threads
+    stat, hash_file = digests.stat, digests.hash_file
+    monkeypatch.setattr(digests, "stat", lambda source: waiting.add(threading.get_ident()) or stat(source))
+    monkeypatch.setattr(
+        digests, "hash_file", lambda each: hashed.append(each.uri) or (released.wait() and hash_file(each))
+    )
+    downloads = asyncio.gather(*(site.download_uri(version) for _ in range(clients)))
+    try:
+        await eventually(lambda: len(waiting) == clients, "all downloads wait")
+        await asyncio.to_thread(released.set)
+    finally:
+        released.set()
+        await downloads
+    assert len(hashed) == len(set(hashed)) > 0
 
 
 @kinds("mixed", "uploaded", "logged")
