@@ -20,6 +20,7 @@ from synod.metadata.model.errors import WrongState
 from synod.metadata.runs.lifecycle.outputs import Output
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.tracking.processes.cells import CELLS
+from synod.metadata.tracking.processes.exit_status import is_in_exit_handler
 from synod.metadata.tracking.processes.failures import as_exception
 from synod.metadata.tracking.processes.owner import Owner
 from synod.metadata.tracking.processes.signals import SIGTERM
@@ -74,6 +75,8 @@ class SyncRun:
         self._run = run
         self._reopen: Callable[[], object] | None = None
         """Called before logging to the ended run, by a framework's logger, which then calls `_continue_as`."""
+        self._finish_at_exit: Callable[[], None] | None = None
+        """Ends the run as the exit of its process demands."""
 
     @property
     def _started(self) -> Run:
@@ -92,6 +95,7 @@ class SyncRun:
     def _continue_as(self, attempt: SyncRun) -> Self:
         """Stand for a later attempt of the same run, so that references to this object stay usable."""
         self._metadata, self._run, self._on_end = attempt._metadata, attempt._run, attempt._on_end
+        self._finish_at_exit = attempt._finish_at_exit
         return self
 
     def _owning_if_alone(self) -> Run:
@@ -226,8 +230,12 @@ class SyncRun:
         """
         if self._started._must_complete(error):
             self.complete()
+        elif (cause := as_exception(error, self._started._started_ns)) is not None or self._started.ended:
+            self._end(cause)
+        elif self._finish_at_exit is not None and is_in_exit_handler():
+            self._finish_at_exit()
         else:
-            self._end(as_exception(error, self._started._started_ns))
+            self._end(None)
 
     def _end(self, error: BaseException | None) -> None:
         self._started._stop_capture()

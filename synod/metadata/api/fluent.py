@@ -46,6 +46,7 @@ from synod.metadata.tracking.file_stores import FILE_STORES
 from synod.metadata.tracking.links import announce
 from synod.metadata.tracking.manager import TTL_S
 from synod.metadata.tracking.processes.child_exit import at_child_exit
+from synod.metadata.tracking.processes.exit_status import is_in_exit_handler
 from synod.metadata.tracking.processes.failures import UnknownOutcome
 from synod.metadata.tracking.processes.launch import detect_launch, validate_label
 from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
@@ -335,7 +336,9 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> LiveRun:
     if run.is_owner and not spec.config.disabled:
         OPEN_RUNS.add(recorder := run._started._owner.recorder)
         registrations.callback(OPEN_RUNS.remove, recorder)
-    LAST_STATEMENT.track()
+    if not is_in_exit_handler():  # the program's end concerns the runs that it left open, and not this one
+        LAST_STATEMENT.track()
+        run._finish_at_exit = finish_at_exit
     atexit.register(finish_at_exit)
     return run
 

@@ -454,8 +454,8 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
         def score(metadata: Metadata) -> Artifact:
             if not is_model_version(metadata.get(self.id)):
                 raise InvalidValue(f"{self.label} is purged, or no version of a model, so it takes no scores")
-            # The point with the highest step counts, whatever the clocks of those who score it say.
-            steps = {name: each.step + 1 for name, each in metadata.summaries([self.id])[self.id].items()}
+            # The last commit at the highest step counts. A higher step would hide later scores at this one.
+            steps = {name: each.step for name, each in metadata.summaries([self.id])[self.id].items()}
             metadata.log_metrics(self.id, {name: [(steps.get(name, 0), value, now_ms())] for name, value in values})
             return metadata.resolve(str(self.id))
 

@@ -11,7 +11,7 @@ import inspect
 import json
 import re
 from collections import UserString
-from collections.abc import Iterator, Mapping, MappingView, Sequence
+from collections.abc import Callable, Iterator, Mapping, MappingView, Sequence
 from collections.abc import Set as AbstractSet
 from types import SimpleNamespace
 from typing import Any, Final
@@ -26,6 +26,9 @@ from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.transaction import TransactionBuilder
+
+REPLACED_VALUES_MAX: Final = 10
+"""Each replacement writes all of these again, and a loop may replace a parameter in every step."""
 
 PARAMS_MAX: Final = 10_000
 """Maximum number of parameters of one run."""
@@ -217,12 +220,19 @@ def nest(params: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def trace_replaced(
-    before: Mapping[str, Any], after: Mapping[str, Any], tags: Mapping[str, str | None]
+    before: Mapping[str, Any], after: Mapping[str, Any], tags: Mapping[str, str | None], mask: Callable[[str, Any], Any]
 ) -> dict[str, str]:
-    """Return the tags that keep the former values of parameters, as one line of JSON each, the last one first."""
-    replaced = [name for name in after if name in before and encode(before[name]) != encode(after[name])]
-    lines = {REPLACED_TAG_PREFIX + name: json.dumps(before[name], ensure_ascii=False) for name in replaced}
-    return {tag: f"{line}\n{tags[tag]}" if tags.get(tag) else line for tag, line in lines.items()}
+    """Return the tags that keep the former values of parameters, as one line of JSON each, the last one first.
+
+    They are masked in any case, because replacing a secret is the way to remove it.
+    """
+    traces = {}
+    for name in after:
+        if name in before and encode(before[name]) != encode(after[name]):
+            tag, line = REPLACED_TAG_PREFIX + name, json.dumps(mask(name, before[name]), ensure_ascii=False)
+            earlier = filter(None, (tags.get(tag) or "").split("\n"))
+            traces[tag] = "\n".join([line, *earlier][:REPLACED_VALUES_MAX])
+    return traces
 
 
 def batches(params: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

@@ -14,6 +14,7 @@ from synod.metadata.objects.params import put_params, read_params, trace_replace
 from synod.metadata.objects.properties import validate_custom, validate_name
 from synod.metadata.objects.tags import GivenTags, convert_tags, split_tags
 from synod.metadata.runs.lifecycle.records import Begin
+from synod.metadata.tracking.capture.redaction import redact
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.recorder import validate_params, validate_run_tags
 from synod.metadata.tracking.run import Run, run_config
@@ -153,14 +154,14 @@ class RunManager:
     async def log_params(self, ref: Ref, params: object, *, mask_secrets: bool = True) -> None:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`.
 
-        The tag ``synod.replaced.NAME`` keeps the values that were replaced.
+        The tag ``synod.replaced.NAME`` keeps the last ten values that were replaced, without secrets.
         """
         identity, tags = id_of(ref), self._backend.tags
         await self._backend.types.expect_kind(identity, "execution")
         given, revision = validate_params(params, mask_secrets=mask_secrets), await self._db.revision()
         before = (await read_params(self._db, [identity], revision))[identity]
-        if trace_replaced(before, given, {}):
-            traces = trace_replaced(before, given, await tags.tags(identity, at=revision))
+        if trace_replaced(before, given, {}, redact):
+            traces = trace_replaced(before, given, await tags.tags(identity, at=revision), redact)
             for batch in split_tags(convert_tags(traces, logger.warning)):
                 await tags.tag(identity, batch)
         await put_params(self._db, "log parameters", identity, given)

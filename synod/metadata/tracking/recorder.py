@@ -295,7 +295,7 @@ class Recorder:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
 
         Secrets such as ``hf_token`` are masked, unless ``mask_secrets`` is False here or at the start of the run.
-        The tag ``synod.replaced.NAME`` keeps the values that were replaced.
+        The tag ``synod.replaced.NAME`` keeps the last ten values that were replaced, without secrets.
 
         Examples:
             >>> with synod.start_run() as run:
@@ -310,7 +310,7 @@ class Recorder:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
         if (count := len(self.logged_params.keys() | params.keys())) > PARAMS_MAX:
             raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
-        if traces := trace_replaced(self.logged_params, params, self.logged_tags):
+        if traces := trace_replaced(self.logged_params, params, self.logged_tags, redact):
             self._append_tags(convert_tags(traces, logger.debug))
         self.logged_params.update(params)
         for batch in batches(params):

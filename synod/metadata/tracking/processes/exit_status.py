@@ -114,6 +114,11 @@ class _Finalizer:
         return object, ()  # a pool of processes sends exceptions to their parent
 
 
+def is_in_exit_handler() -> bool:
+    """Return True if the program has ended, so that the caller no longer sees the exception that may have ended it."""
+    return _is_main_thread() and not threading.main_thread().is_alive()
+
+
 def _starts_child(frame: FrameType | None) -> bool:
     return frame is not None and frame.f_code.co_qualname == "BaseProcess._bootstrap"
 

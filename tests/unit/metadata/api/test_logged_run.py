@@ -123,6 +123,37 @@ def test_a_replaced_parameter_leaves_its_former_values():
     assert fetched.tags == {"synod.replaced.optimizer": '"adagrad"\n"sgd"'}
 
 
+def test_a_replaced_secret_leaves_no_copy():
+    secrets = {"api_key": "hunter2", "repository": "https://hunter2@example.org/net"}
+    with synod.start_run(params=secrets, mask_secrets=False) as run:
+        run.log_params({"api_key": None})
+    (fetched := synod.get_run(run)).log_params({"repository": None})
+    assert fetched.tags == {
+        "synod.replaced.api_key": '"REDACTED"',
+        "synod.replaced.repository": '"https://REDACTED@example.org/net"',
+    }
+
+
+def test_a_parameter_that_changes_in_every_step_leaves_only_its_last_values():
+    with synod.start_run() as run:
+        for batch in range(100):
+            run.log_params({"batch": batch})
+    assert run.tags["synod.replaced.batch"].split() == [str(batch) for batch in range(98, 88, -1)]
+
+
+def test_the_last_score_counts_whichever_call_gives_it(md):
+    with synod.start_run() as run:
+        version = run.log_model("weights", "net")
+    for loss in (3, 1, 2):
+        version.log_metrics({"loss": loss})
+        assert version.metrics == {"loss": loss}
+    md.log_metrics("net@1", {"loss": [(0, 4)]})
+    assert synod.get_version("net@1").metrics == {"loss": 4}
+    md.log_metrics("net@1", {"loss": [(7, 5, 2**42)]})  # a later step, from a clock that is ahead
+    version.log_metrics({"loss": 0})
+    assert synod.get_version("net@1").metrics == {"loss": 0}
+
+
 def test_two_files_under_the_name_of_a_directory_are_both_seen_and_kept(md, caplog):
     with synod.start_run() as run:
         for name in ("roc.png", "pr.png", "pr.png"):

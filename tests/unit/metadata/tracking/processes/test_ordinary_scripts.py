@@ -155,6 +155,20 @@ def test_finish_in_a_finally_block_notices_the_exception(job, error, status, sta
     assert job.md.get(run.id).state == state
 
 
+@pytest.mark.heavy
+@pytest.mark.parametrize(("ending", "state"), [("1 / 0", "FAILED"), ("sys.exit(1)", "FAILED"), ("", "COMPLETE")])
+def test_finish_in_an_exit_handler_notices_how_the_process_ends(job, tmp_path, ending, state):
+    source = f"""
+import atexit, sys, synod
+atexit.register(synod.start_run("training").finish)
+atexit.register(synod.start_run("regardless").finish, 0)
+atexit.register(lambda: synod.start_run("report").finish())
+{ending}
+"""
+    done = run_script(job, tmp_path, source)
+    assert states(job) == {"training": state, "regardless": "COMPLETE", "report": "COMPLETE"}, done.stderr
+
+
 def test_finish_ignores_the_exception_of_the_training_that_a_run_retries(job):
     first = job.start(name="first", key=None)
     try:
