@@ -85,11 +85,13 @@ class LoggedRun:
         mlflow_id: its id in MLflow's API.
     """
 
+    _known: _Snapshot | None = None  # a pickle of the last release lacks it
+
     def __init__(
         self, connection: Connection, ref: str | Ref, experiment: str | None, storage_options: Mapping[str, Any] | None
     ) -> None:
         self._connection, self._storage_options = connection, storage_options
-        self._known: _Snapshot | None = connection.call(lambda md: _read_snapshot(md, find_run(md, ref, experiment)))
+        self._known = connection.call(lambda md: _read_snapshot(md, find_run(md, ref, experiment)))
         self.id, self.mlflow_id = self.execution.id, self.execution.mlflow_id
 
     @property

@@ -1,5 +1,6 @@
 """A fetched run and a live one read alike, and nothing that is logged to either gets lost."""
 
+import pickle
 from pathlib import Path
 
 import pandas as pd
@@ -121,6 +122,20 @@ def test_a_replaced_parameter_leaves_its_former_values():
         run.log_params({"optimizer": "adagrad", "same": 1})
     (fetched := synod.get_run(run)).log_params({"optimizer": "adam", "new": 1})
     assert fetched.tags == {"synod.replaced.optimizer": '"adagrad"\n"sgd"'}
+
+
+def test_the_pickles_of_runs_from_the_last_release_load():
+    def load_as_released(run):
+        content = pickle.dumps(run, 3)  # this protocol writes the name of a module without its length
+        for part in (b"runs.lifecycle", b"api.logged_run"):
+            content = content.replace(b"metadata." + part, b"metadata." + part.partition(b".")[2])
+        return pickle.loads(content.replace(b"metadata.api.connection", b"metadata.logged_run"))
+
+    with synod.start_run(key="job", params={"lr": 1}) as run:
+        (worker := load_as_released(run)).log({"acc": 1})
+        worker.flush()
+    del (fetched := synod.get_run(run))._known
+    assert (load_as_released(fetched).params, load_as_released(fetched).metrics) == ({"lr": 1}, {"acc": 1})
 
 
 def test_a_replaced_secret_leaves_no_copy():
