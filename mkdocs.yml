@@ -104,6 +104,7 @@ nav:
           - how-to/console.md
           - how-to/space.md
           - how-to/datasets.md
+          - how-to/check-data.md
           - how-to/explore-data.md
           - how-to/error-detection.md
           - how-to/model-inspection.md

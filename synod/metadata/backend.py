@@ -7,6 +7,7 @@ from typing import Protocol
 
 from replica.client import AsyncStore
 from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.checks import CheckStore
 from synod.metadata.assets.models import ModelStore
 from synod.metadata.assets.pin_guard import PinGuard
 from synod.metadata.assets.promotion_log import PromotionLog
@@ -56,6 +57,7 @@ class Backend:
         log = self.promotion_log = PromotionLog(db, self.reader)
         self.tags = TagStore(db, log.record_stage_tag)
         self.assets = AssetStore(db, self.types, self.reader, self.writer, log)
+        self.checks = CheckStore(db, self.assets, self.tags)
         self.resolver = Resolver(db, self.types, self.reader, self.assets)
         self.aliases = AliasStore(db, self.assets, self.resolver, log)
         self.renamer = AssetRenamer(db, self.assets, self.aliases, log)

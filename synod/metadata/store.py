@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
 from synod.metadata.assets.aliases import AliasStore
+from synod.metadata.assets.checks import CheckStore
 from synod.metadata.assets.contents import ContentStore
 from synod.metadata.assets.models import ModelStore
 from synod.metadata.assets.promotion_watch import PromotionWatch
@@ -157,6 +158,8 @@ class AsyncMetadata:
     versions = scored(delegate("backend.assets", AssetStore.versions))
     model_versions = delegate("_version_metrics", VersionMetrics.model_versions, refs=["run"], of_run=True)
     drafts = delegate("backend.assets", AssetStore.drafts)
+    record_check = delegate("backend.checks", CheckStore.record_check, refs=["ref"], destructive=True)
+    checks = delegate("backend.checks", CheckStore.checks, refs=["ref"])
 
     # Runs and metrics
     execution = delegate("_runs", RunManager.execution)

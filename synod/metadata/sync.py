@@ -139,6 +139,8 @@ class Metadata:
     versions = _blocking(AsyncMetadata.versions)
     model_versions = _blocking(AsyncMetadata.model_versions)
     drafts = _blocking(AsyncMetadata.drafts)
+    record_check = _blocking(AsyncMetadata.record_check)
+    checks = _blocking(AsyncMetadata.checks)
 
     get = _blocking(AsyncMetadata.get)
     by_name = _blocking(AsyncMetadata.by_name)

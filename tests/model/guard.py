@@ -17,6 +17,7 @@ REASONS = {
         synod.connect, synod.connect_async, synod.download, synod.logs, md logs, synod.runs, synod.promotions,
         synod.watch_promotions, Metadata.promotions, Metadata.watch_promotions, md promotions,
         Metadata.aliases, Metadata.asset, Metadata.assets, Metadata.audit, Metadata.by_external_id, Metadata.by_name,
+        Metadata.checks,
         Metadata.check_files, Metadata.child_runs, Metadata.children_of, Metadata.contexts_of, Metadata.curves,
         Metadata.diff, Metadata.drafts, Metadata.edges, Metadata.files, Metadata.find, Metadata.find_all, Metadata.get,
         Metadata.history, Metadata.lineage, Metadata.lookup, Metadata.members_of, Metadata.metric,
@@ -40,7 +41,7 @@ REASONS = {
         Metadata.add_parent, Metadata.associate, Metadata.attribute, Metadata.define_type, Metadata.execution,
         Metadata.load, Metadata.package, Metadata.put_artifact, Metadata.put_context, Metadata.put_execution,
         Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
-        POST runs/log-inputs, synod.publish
+        POST runs/log-inputs, synod.publish, Metadata.record_check
     """,
     "it reads or copies attempts and forks; see tests/unit/metadata/runs/attempts/test_attempts.py": """
         Metadata.attempt_metrics, Metadata.attempts, Metadata.detach_attempt, Metadata.fork_source, Metadata.forks,

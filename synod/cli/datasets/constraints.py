@@ -1,10 +1,9 @@
-"""The output and the exit status of `synod data check` for declared constraints."""
+"""The output and the verdict of `synod data check` for declared constraints."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,10 +11,8 @@ from replica.text.output import printable
 from replica.text.plurals import counted
 
 if TYPE_CHECKING:
+    from synod.datasets.checks import Check
     from synod.datasets.detection.violations import Violation
-
-VIOLATED: Final = 7
-"""The exit status of ``check --fail-on-violation``. The lower ones report errors (`exit_status`)."""
 
 
 def _reason(violation: Violation) -> str:
@@ -50,17 +47,24 @@ def verdict_fields(violations: Sequence[Violation], constraint_count: int) -> di
     return {"violations": listed} | ({"constraints_hold": not violations} if constraint_count else {})
 
 
-def require_constraints(violations: Sequence[Violation]) -> None:
-    """Exit unless every constraint is known to hold. An undecided or sampled one is listed too, without rows."""
-    if any(each.rows for each in violations):
-        sys.exit(VIOLATED)
-    for each in violations:
+def as_check(violations: Sequence[Violation], name: str, rows: int) -> Check:
+    """Return one check for all constraints. An undecided or sampled one is among the violations, without rows."""
+    from synod.datasets.checks import Check
+
+    if count := len({row for each in violations for row in each.rows}):
+        return Check(name=name, result="failed", violations=count, rows=rows)
+    return Check(
+        name=name, result="undecided" if violations else "passed", violations=None if violations else 0, rows=rows
+    )
+
+
+def explain_undecided(violations: Sequence[Violation]) -> None:
+    """Say on standard error why the gate does not pass, if no row violates a constraint."""
+    for each in () if any(each.rows for each in violations) else violations:
         problem = (
             f"{each.summary()}. The results were written"
             if _reason(each)
             else "was checked only on a sample of the pairs of rows, so it may be violated. The results were written. "
-            "Narrow it with an EQ predicate, or check it without --fail-on-violation"
+            "Narrow it with an EQ predicate, or write it in SQL"
         )
         click.echo(printable(f"Error: the constraint {each.constraint} {problem}"), err=True)
-    if violations:
-        sys.exit(1)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from replica.text.output import printable
-from synod.cli.datasets.constraints import VIOLATED
+from synod.cli.datasets.gate import VIOLATED
 from synod.cli.exit_status import FAILED
 
 if TYPE_CHECKING:

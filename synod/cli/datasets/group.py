@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 from click.core import ParameterSource
 
 from replica.text.output import json_text, printable
 from synod.cli.arguments import NumberRange, OutputPath, reject_options
-from synod.cli.datasets.constraints import VIOLATED, print_verdict, require_constraints, verdict_fields
+from synod.cli.datasets import sql_checks
+from synod.cli.datasets.constraints import as_check, explain_undecided, print_verdict, verdict_fields
 from synod.cli.datasets.exploration import diff, profile
+from synod.cli.datasets.gate import VIOLATED, exit_unless_passed, record_checks
 from synod.cli.datasets.impact import impact
 from synod.cli.datasets.progress import progress_reporter
 from synod.cli.datasets.read_options import read_flags
@@ -26,16 +28,18 @@ from synod.cli.datasets.stores import (
     record_option,
     recording,
 )
-from synod.cli.datasets.versions import publish, read
+from synod.cli.datasets.versions import FORMATS, publish, read
 from synod.cli.md.common import store_options
 from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
+    from synod.datasets.checks import Check
     from synod.datasets.content import Data
     from synod.datasets.detection.findings import Findings
     from synod.datasets.detection.table import Table
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
+CELLS_SHOWN: Final = 20
 
 _DETECTOR_FLAGS: Final = {
     "--labels",
@@ -44,9 +48,7 @@ _DETECTOR_FLAGS: Final = {
     "--questions",
     "--rows",
     "--dataset",
-    "--record",
     "--reformat",
-    "--limit",
 }
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -89,24 +91,37 @@ _split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION
 
 @data.command()
 @click.argument("table", callback=_table_source)
+@click.option("--sql", type=_file, multiple=True, help="Run these queries, and not the detector; repeatable.")
+@click.option("--violations", type=_output, help=f"Write the rows that --sql selects, as {', '.join(FORMATS)}.")
 @click.option("--labels", type=_file, multiple=True, help="Labelled rows or cells; repeatable.")
 @other_version_option
 @click.option("--reformat", is_flag=True, help="Also take right values that look like a spreadsheet's reformatting.")
 @_constraints
-@click.option("--fail-on-violation", is_flag=True, help=f"Exit with status {VIOLATED} if a constraint is violated.")
-@click.option("--constraints-only", is_flag=True, help="Skip the detector, and record nothing.")
+@click.option(
+    "--fail-on-violation/--no-fail-on-violation",
+    default=True,
+    help=f"Exit with status {VIOLATED} after a violation, and 1 if a check cannot be decided. Default: on.",
+)
+@click.option("--constraints-only", is_flag=True, help="Skip the detector.")
 @_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
 @click.option("--findings", "findings_path", type=_output, help="Write all cells that are probably wrong, as CSV.")
 @click.option("--questions", "questions_path", type=_output, help="Write the cells to label next, as CSV to fill in.")
 @click.option("--rows", "rows_path", type=_output, help="Write the rows to label next, as CSV to correct.")
-@click.option("--limit", type=click.IntRange(min=0), default=20, show_default=True, metavar="N", help="Print N cells.")
+@click.option(
+    "--limit",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help=f"Print N cells (default: {CELLS_SHOWN}), or N rows of each query ({sql_checks.ROWS_SHOWN}).",
+)
 @click.option(
     "--dataset",
     metavar="NAME@VERSION",
     help="Publish the findings as an annotation of this version, whose rows must be those of TABLE.",
 )
-@record_option
+@click.option(
+    "--record/--no-record", default=True, help="Record the verdict and the findings of a version. Default: on."
+)
 @click.option(
     "--progress/--no-progress",
     default=None,
@@ -118,6 +133,8 @@ def check(
     *,
     table: str,
     options: Any,
+    sql: tuple[Path, ...],
+    violations: Path | None,
     labels: tuple[Path, ...],
     other_version: bool,
     reformat: bool,
@@ -130,13 +147,16 @@ def check(
     findings_path: Path | None,
     questions_path: Path | None,
     rows_path: Path | None,
-    limit: int,
+    limit: int | None,
     dataset: str | None,
     progress: bool | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Find the wrong cells of TABLE: NAME@VERSION, or a file or URL of CSV, Excel, JSON, Parquet or Arrow.
+    """Check the rules of TABLE, or find its wrong cells.
+
+    TABLE is NAME@VERSION, or a file or URL of CSV, Excel, JSON, Parquet or Arrow. In a file of --sql, each query
+    follows a line "-- name: NAME" and selects the offending rows of the table "data". Without --sql, a detector runs.
 
     Labels train the detector; ten rows help, a hundred help more. Give either corrected rows, with their number (1 is
     the first below the header) in a first column "row", as --rows writes them; or the file that --questions writes,
@@ -145,18 +165,22 @@ def check(
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
-    if fail_on_violation and not constraints:
-        raise click.UsageError("--fail-on-violation needs --constraints FILE")
+    if not (sql or constraints):
+        reject_options("needs --sql FILE or --constraints FILE", "fail_on_violation")
+    if not sql:
+        reject_options("needs --sql FILE", "violations")
     if not labels:
         reject_options("needs --labels", "other_version")
     if dataset and not record:
         raise click.UsageError("--dataset publishes the findings, so it cannot be used with --no-record")
-    if record and not (dataset or _is_version(table) or constraints_only):
+    if record and not (dataset or _is_version(table)):
         reject_options("needs NAME@VERSION as TABLE, or --dataset", "record")
-    if constraints_only:
-        _refuse_detector_flags()
-        _check_constraints(table, constraints, split, options, connection, as_json=as_json, is_gate=fail_on_violation)
+    if sql or constraints_only:
+        _refuse_detector_flags(has_sql=bool(sql))
+        gate = _Rules(sql, constraints, violations, sql_checks.ROWS_SHOWN if limit is None else limit)
+        _run_gate(table, gate, split, options, connection, as_json=as_json, record=record, is_gate=fail_on_violation)
         return
+    limit, is_gate = CELLS_SHOWN if limit is None else limit, fail_on_violation and bool(constraints)
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from synod.cli.datasets import label_files
         from synod.datasets.detection.detector import detect
@@ -167,11 +191,11 @@ def check(
         report("reading the table", 0, 1)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
         protect_inputs((html, findings_path, questions_path, rows_path), (source, *labels, *constraints))
-        read = read_source(source, options, enforce_types=fail_on_violation)
+        read = read_source(source, options, enforce_types=is_gate)
         known = label_files.read_rounds(labels, read, other_version=other_version, reformat=reformat or None)
         if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
-        rules = _read_lines(constraints)
+        rules = _read_rules(constraints)
         found = detect(read, known, rules, progress=report)
         report("writing results", 0, 1)
         if isinstance(source, str):
@@ -198,44 +222,101 @@ def check(
             click.echo(
                 "Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers."
             )
-    if fail_on_violation:
-        require_constraints(found.violations)
+    if constraints:
+        checks = [as_check(found.violations, _constraints_name(constraints, source), found.table.rows)]
+        if record and not isinstance(source, str):
+            record_checks(source, checks, connection, as_json=as_json)
+        if is_gate:
+            explain_undecided(found.violations)
+            exit_unless_passed(checks)
 
 
-def _refuse_detector_flags() -> None:
+class _Rules(NamedTuple):
+    """The files of a gate, and what to do with the rows that its queries select."""
+
+    sql: tuple[Path, ...]
+    constraints: tuple[Path, ...]
+    output: Path | None
+    limit: int
+
+
+def _refuse_detector_flags(*, has_sql: bool) -> None:
     context = click.get_current_context()
     for each in context.command.params:
+        flag = each.opts[0]
         is_given = context.get_parameter_source(each.name or "") is ParameterSource.COMMANDLINE
-        if each.opts[0] in _DETECTOR_FLAGS and is_given and context.params[each.name or ""]:
-            advice = ". To list every row that violates a constraint, pass --json" * (each.opts[0] == "--findings")
-            raise click.UsageError(f"{each.opts[0]} needs the detector, which --constraints-only skips{advice}")
+        if (
+            (flag in _DETECTOR_FLAGS or (flag == "--limit" and not has_sql))
+            and is_given
+            and context.params[each.name or ""]
+        ):
+            skipping, listing = ("--sql", "--violations FILE") if has_sql else ("--constraints-only", "--json")
+            advice = f". To list every offending row, pass {listing}" * (flag == "--findings")
+            raise click.UsageError(f"{flag} needs the detector, which {skipping} skips{advice}")
 
 
-def _check_constraints(
+def _run_gate(
     table: str,
-    paths: tuple[Path, ...],
+    rules: _Rules,
     split: str | None,
     options: Any,
     connection: dict[str, Any],
     *,
     as_json: bool,
+    record: bool,
     is_gate: bool,
 ) -> None:
-    """Print the result of ``--constraints-only``. It is not recorded, or `repair` would take it for the last check."""
-    if not paths:
-        raise click.UsageError("--constraints-only needs --constraints FILE")
-    with table_errors(as_json=as_json):
-        from synod.datasets.detection.gate import check_constraints
+    """Check rules without the detector. No findings are recorded, or `repair` would take them for the last ones."""
+    from synod.datasets.checks.results import verdict_of
 
+    if not (rules.sql or rules.constraints):
+        raise click.UsageError("--constraints-only needs --constraints FILE")
+    if rules.output and rules.output.suffix.lower()[1:] not in FORMATS:
+        raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--violations")
+    checks: list[Check] = []
+    fields: dict[str, Any] = {}
+    with table_errors(as_json=as_json):
+        queries, lines = sql_checks.read_sql(rules.sql), _read_rules(rules.constraints)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json)
-        rules = _read_lines(paths)
-        rows, violations = check_constraints(source, rules, options, enforce_types=is_gate)
+        protect_inputs([rules.output], (source, *rules.sql, *rules.constraints))
+        if lines:
+            from synod.datasets.detection.gate import check_constraints
+
+            rows, violations = check_constraints(source, lines, options, enforce_types=is_gate)
+            checks.append(as_check(violations, _constraints_name(rules.constraints, source), rows))
+            fields |= {"rows": rows} | verdict_fields(violations, len(lines))
+            if not as_json:
+                print_verdict(violations, len(lines), rows)
+            explain_undecided(violations if is_gate else ())
+        if queries:
+            report = sql_checks.run_sql(source, queries, options, connection, limit=rules.limit, output=rules.output)
+            checks += report.checks
+            fields |= sql_checks.report_fields(report, rules.limit)
+            if not as_json:
+                click.echo("\n".join(sql_checks.report_lines(report, rules.limit)))
     if as_json:
-        click.echo(json_text({"rows": rows} | verdict_fields(violations, len(rules))))
-    else:
-        print_verdict(violations, len(rules), rows)
+        click.echo(json_text(fields | {"verdict": verdict_of(checks)}))
+    if record and not isinstance(source, str):
+        record_checks(source, checks, connection, as_json=as_json)
     if is_gate:
-        require_constraints(violations)
+        exit_unless_passed(checks)
+
+
+def _constraints_name(paths: tuple[Path, ...], source: str | Data) -> str:
+    """Name a check after its files. A constraint may quote a cell, and a corrected one must replace its result."""
+    from synod.datasets.checks.queries import NAME_CHARACTERS_MAX
+    from synod.datasets.checks.results import name_in_split
+
+    name = printable(", ".join(sorted({path.name for path in paths})))[:NAME_CHARACTERS_MAX]
+    return name_in_split(name, "" if isinstance(source, str) else source.split_name)
+
+
+def _read_rules(paths: tuple[Path, ...]) -> list[str]:
+    """Like `_read_lines`, but refuse files without a constraint, which would pass every table."""
+    lines = _read_lines(paths) if paths else []
+    if paths and not lines:
+        raise click.UsageError("the files of --constraints hold no constraint, so nothing was checked")
+    return lines
 
 
 def _print_json(found: Findings, limit: int, constraint_count: int) -> None:

@@ -31,14 +31,20 @@ record_option = click.option(
 @contextmanager
 def open_metadata(connection: dict[str, Any], *, as_json: bool, create: bool = False) -> Iterator[Metadata]:
     """Open the store, and turn its errors into an exit status. For ``create``, see `with_local_default`."""
+    with exit_on_error(as_json=as_json), connect_metadata(connection, create=create) as metadata:
+        yield metadata
+
+
+@contextmanager
+def connect_metadata(connection: dict[str, Any], *, create: bool = False) -> Iterator[Metadata]:
+    """Like `open_metadata`, but raise the store's errors."""
+    from synod.metadata import Metadata
+
     connection = dict(connection)
     prefix = connection.pop("prefix")
-    with exit_on_error(as_json=as_json):
-        from synod.metadata import Metadata
-
-        with open_store(**with_local_default(connection, create=create)) as store:
-            check_team(store, prefix)
-            yield Metadata(store, prefix=prefix)
+    with open_store(**with_local_default(connection, create=create)) as store:
+        check_team(store, prefix)
+        yield Metadata(store, prefix=prefix)
 
 
 def open_version(metadata: Metadata, name: str, split: str | None) -> Data:

@@ -139,7 +139,7 @@ def read(
             table = periods_as_text(table)
         if output is not None:
             protect_labels(output)
-            _write(table, output)
+            write_table(table, output)
     if output is not None:
         click.echo(f"wrote {counted(len(table), 'row')} to {printable(str(output))}", err=as_json)
         return
@@ -148,7 +148,7 @@ def read(
         _warn_of_infinities(table)
         _warn_of_bytes(table)
         for row in rows:
-            click.echo(json_text(_jsonable(row)))
+            click.echo(json_text(to_jsonable(row)))
         return
     from synod.cli.status import table as aligned
 
@@ -179,7 +179,7 @@ def _listing(data: Any, limit: int | None) -> Any:
     return pa.table({column: [getattr(file, column) for file in files] for column in ("name", "size", "digest")})
 
 
-def _write(table: Any, path: Path) -> None:
+def write_table(table: Any, path: Path) -> None:
     """Write a table. Raises `ContentError`, and then leaves an existing file as it was."""
     import pyarrow as pa
 
@@ -213,7 +213,7 @@ def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
             _warn_of_infinities(table)
             _warn_of_bytes(table)
             for batch in table.to_batches(max_chunksize=10_000):
-                file.writelines(f"{json_text(_jsonable(row))}\n".encode() for row in batch.to_pylist())
+                file.writelines(f"{json_text(to_jsonable(row))}\n".encode() for row in batch.to_pylist())
 
 
 def _warn_of_infinities(table: Any) -> None:
@@ -249,12 +249,12 @@ def _holds_bytes(kind: Any) -> bool:
     return "binary" in str(kind)
 
 
-def _jsonable(value: Any) -> Any:
+def to_jsonable(value: Any) -> Any:
     """Convert a value for JSON: bytes become Base64, and dates and other types become strings."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if isinstance(value, dict):
-        return {name: _jsonable(each) for name, each in value.items()}
+        return {name: to_jsonable(each) for name, each in value.items()}
     if isinstance(value, list | tuple):  # the entries of a map are tuples
-        return [_jsonable(each) for each in value]
+        return [to_jsonable(each) for each in value]
     return value if value is None or isinstance(value, bool | int | float | str) else str(value)

@@ -40,7 +40,7 @@ from synod.cli.status import table
 from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
-    from synod.metadata import Artifact
+    from synod.metadata import Artifact, Metadata
     from synod.metadata.model import AnyObject, MetricSummary
 
 TABLE_COLUMNS_MAX: Final = 120
@@ -130,6 +130,8 @@ def find(
 @store_options
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
+    from synod.datasets.checks.results import verdict_of
+    from synod.metadata.assets.checks import CHECK_TAG_PREFIX, decode_checks
     from synod.metadata.model import SPELLING_TAG_PREFIX
     from synod.metadata.objects.spellings import format_param
 
@@ -143,8 +145,10 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
         summaries = {} if as_json else metadata.summaries([found], at=revision)[found.id]
         tags = metadata.tags(found, at=revision)
         params = metadata.params(found, at=revision)
+    checks = decode_checks(tags)
     if as_json:
         facts = {"object": to_builtins(found), "edges": [to_builtins(edge) for edge in edges], "params": params}
+        facts |= {"verdict": verdict_of(checks), "checks": to_builtins(checks)} if checks else {}
         click.echo(json_text(facts | {"aliases": aliases, "metrics": metric_names, "tags": tags, "revision": revision}))
         return
     for name, value in _facts(found):
@@ -153,6 +157,12 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
         spelling = tags.pop(SPELLING_TAG_PREFIX + name, None)
         text = spelling if spelling == format_param(param, spelling) else json.dumps(param)
         click.echo(printable(f"{'parameter':<14}{name} = {text}"))
+    if checks:
+        click.echo(f"{'verdict':<14}{verdict_of(checks)}")
+    for recorded in checks:
+        del tags[CHECK_TAG_PREFIX + recorded.name]
+        counts = f" ({recorded.counts})" if recorded.counts else ""
+        click.echo(printable(f"{'check':<14}{recorded.name} = {recorded.result}{counts}"))
     for name, text in tags.items():
         click.echo(printable(f"{'tag':<14}{name} = {text}"))
     for each in aliases:
@@ -249,35 +259,55 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
     """Print the versions of a model, data set, annotation, split or package; without NAME, all of those."""
     if order_by is not None and name is None:
         raise click.UsageError("--order-by needs the NAME of a model")
+    from synod.metadata.api.connection import on_backend
+
     with open_metadata(as_json=as_json, **connection) as metadata:
-        if name is None:
-            revision = at or metadata.revision()
-            assets = metadata.store.call(lambda inner: metadata._inner(inner).backend.assets.with_latest(revision))
-            if as_json:
-                click.echo(json_text([to_builtins(each) | {"latest": latest} for each, latest in assets]))
-            else:
-                rows = [(each.kind, each.name, latest or "-", str(each.count)) for each, latest in assets]
-                print_table(("KIND", "NAME", "LATEST", "VERSIONS"), rows)
-            return
         revision = at or metadata.revision()
+        if name is None:
+            _print_assets(metadata, revision, as_json=as_json)
+            return
         if order_by is None:
             found = [*metadata.versions(name, at=revision), *metadata.drafts(name, at=revision)]
         elif metadata.asset(name, at=revision).kind == "model":
             found = metadata.model_versions(name, order_by=order_by, at=revision)
         else:
             raise click.UsageError(f"--order-by sorts the versions of a model, and {name!r} is not one")
+        verdicts = on_backend(metadata, lambda backend: backend.checks.verdicts(found, revision))
     if as_json:
-        click.echo(json_text([to_builtins(each) for each in found]))
+        click.echo(json_text([to_builtins(each) | {"verdict": verdicts.get(each.id)} for each in found]))
         return
-    _print_versions(found, order_by)
+    _print_versions(found, order_by, verdicts)
 
 
-def _print_versions(found: list[Artifact], order_by: str | None) -> None:
+def _print_assets(metadata: Metadata, revision: int, *, as_json: bool) -> None:
+    """Print each asset with the number and the verdict of its latest version."""
+    from synod.metadata.api.connection import on_backend
+
+    assets = on_backend(metadata, lambda backend: backend.assets.with_latest(revision))
+    latest = [version for _, version in assets if version]
+    verdicts = on_backend(metadata, lambda backend: backend.checks.verdicts(latest, revision))
+    listed = [
+        (asset, version.version, verdicts.get(version.id)) if version else (asset, "", None)
+        for asset, version in assets
+    ]
+    if as_json:
+        click.echo(json_text([to_builtins(each) | {"latest": n, "verdict": verdict} for each, n, verdict in listed]))
+        return
+    rows = [(each.kind, each.name, number or "-", str(each.count), verdict or "-") for each, number, verdict in listed]
+    width = 5 if verdicts else 4
+    print_table(("KIND", "NAME", "LATEST", "VERSIONS", "VERDICT")[:width], [row[:width] for row in rows])
+
+
+def _print_versions(found: list[Artifact], order_by: str | None, verdicts: Mapping[int, str]) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
     from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
     from synod.metadata.runs.scores.ordering import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
+    if verdicts:
+        headings.insert(2, "VERDICT")
+        for row, each in zip(rows, found, strict=True):
+            row.insert(2, verdicts.get(each.id, "-"))
     sorted_by = ordered_metric(order_by or "version")
     names = rank_metrics({name for each in found for name in each.metrics}, sorted_by)[:METRICS_SHOWN]
     if order_by or names:  # the long URI and digest would push the metrics off the screen; --json has them

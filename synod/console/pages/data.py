@@ -111,6 +111,7 @@ async def show(request: Request) -> Response:
         versions=[
             each.name for each in siblings[::-1][:VERSIONS_MAX] if each.id != version.id and each.state != PURGED
         ],
+        checks=await metadata.checks(version, at=revision),
         suspects=_suspects(reports, split),
         impact=await metadata.impact(version, at=revision, nodes_max=IMPACT_NODES_MAX),
         at="",

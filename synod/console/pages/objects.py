@@ -20,6 +20,7 @@ from synod.console.rendering import build_url, object_url, redirect, render_page
 from synod.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from synod.console.tables.related import for_display, read_summaries
 from synod.metadata import AsyncMetadata, Edge, Execution, TypeDef
+from synod.metadata.assets.checks import decode_checks
 from synod.metadata.model import FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary, is_model_version
 from synod.metadata.model.homes import choose_home
 from synod.metadata.query.plan import RelatedData
@@ -101,6 +102,7 @@ async def show(request: Request) -> Response:
         models=models,
         files=files,
         aliases=aliases,
+        checks=decode_checks(tags),
         experiment=choose_home(contexts) or min(contexts, key=lambda each: each.id, default=None),
         relatives=relatives,
         mlflow_id=found.mlflow_id if isinstance(found, Execution) else "",

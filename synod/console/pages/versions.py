@@ -20,7 +20,10 @@ async def assets(request: Request) -> Response:
     found, aliases = await asyncio.gather(metadata.backend.assets.with_latest(revision), metadata.aliases(at=revision))
     targets = await metadata.backend.reader.objects_at(list(aliases.values()), revision)
     pointing = [(name, target) for name, target in zip(aliases, targets, strict=True) if target is not None]
-    return render_page(request, "assets.html", title="Versions", assets=found, aliases=pointing, revision=revision)
+    verdicts = await metadata.backend.checks.verdicts((latest for _, latest in found if latest), revision)
+    return render_page(
+        request, "assets.html", title="Versions", assets=found, verdicts=verdicts, aliases=pointing, revision=revision
+    )
 
 
 async def versions(request: Request) -> Response:
@@ -43,5 +46,6 @@ async def _render_versions(request: Request, name: str) -> Response:
         title=asset.name,
         asset=asset,
         rows=list(zip(items, map(sorted, aliases), users, strict=True)),
+        verdicts=await metadata.backend.checks.verdicts(items, revision),
         revision=revision,
     )

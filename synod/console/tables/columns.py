@@ -12,6 +12,7 @@ import msgspec
 
 from synod.console.tables.hyperparameters import is_output_name
 from synod.metadata import FilterError
+from synod.metadata.assets.checks import CHECK_TAG_PREFIX
 from synod.metadata.metrics.ranking import rank_metrics, relevance_of
 from synod.metadata.model import (
     AUTHOR_PROPERTY,
@@ -70,6 +71,7 @@ INTERNAL_FIELDS: Final = (
     "custom.mlflow.",
     f"tags.{SPELLING_TAG_PREFIX}",
     f"tags.{REPLACED_TAG_PREFIX}",
+    f"tags.{CHECK_TAG_PREFIX}",
     f"tags.{TRACEBACK_TAGS[0]}",
 )
 

@@ -146,7 +146,7 @@ class SampleTable:
             if self.key:
                 samples = self if section is self.data else SampleTable(section)
                 for index, row in _rows_at(samples.batches(self.key), indexes):
-                    keys[index] = {name: str(_cell_value(row.column(name))) for name in self.key}
+                    keys[index] = {name: str(cell_value(row.column(name))) for name in self.key}
             found |= {start + index: Sample(section.split_name, index, keys.get(index, {})) for index in indexes}
             start += len(section)
         return found
@@ -173,7 +173,8 @@ def _describe_files(data: Data) -> Any:
     return table.append_column(DIGEST, pa.array([file.digest for file in files], pa.string()))
 
 
-def _cell_value(cell: Any) -> Any:
+def cell_value(cell: Any) -> Any:
+    """Return the value of an Arrow array of one element."""
     try:
         return cell[0].as_py()
     except (ValueError, OverflowError):  # Python's times have no nanoseconds, and end with the year 9999
@@ -182,7 +183,7 @@ def _cell_value(cell: Any) -> Any:
 
 def cell_text(cell: Any) -> str | None:
     """Return the value of an Arrow array of one element as a short text."""
-    value = _cell_value(cell)
+    value = cell_value(cell)
     if isinstance(value, bytes):
         return f"({len(value):,} bytes)"
     return None if value is None else shorten(str(value))

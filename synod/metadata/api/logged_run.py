@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
 from replica.extras import install_command
+from synod.datasets.checks.results import Check, Report, Verdict, verdict_of
+from synod.metadata.api.checks import record_if_allowed, run_sql
 from synod.metadata.api.connection import Connection, on_backend
 from synod.metadata.api.guest import join_as_guest
 from synod.metadata.api.run_names import find_files, find_run
@@ -33,7 +36,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_dict
 from synod.metadata.model.display import object_repr
-from synod.metadata.model.errors import InvalidValue, MissingLibrary, NotFound, WrongState
+from synod.metadata.model.errors import InvalidValue, MissingLibrary, NotFound, WrongState, logger
 from synod.metadata.model.homes import choose_home
 from synod.metadata.model.results import Curves
 from synod.metadata.objects.params import nest
@@ -464,6 +467,55 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
         current = self._connection.call(score)
         for field in ("metrics", "metric_origins", "metric_datasets"):
             msgspec.structs.force_setattr(self, field, getattr(current, field))
+
+    @property
+    def checks(self) -> list[Check]:
+        """The latest result of each of its checks, the failed ones first."""
+        return self._connection.call(lambda metadata: metadata.checks(self.id))
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """The worst result of its checks: ``"failed"``, ``"undecided"`` or ``"passed"``. None if it has none."""
+        return verdict_of(self.checks)
+
+    def check(
+        self,
+        sql: str | os.PathLike[str],
+        *,
+        split: str | None = None,
+        examples: int | None = 5,
+        record: bool | None = None,
+    ) -> Report:
+        """Run SQL checks on a data set's version, and record their results. It needs the extra ``data``.
+
+        Args:
+            sql: queries that select offending rows of the table ``data``, each below a line ``-- name: NAME``; or the
+                `pathlib.Path` of a file of them.
+            split: check only this split.
+            examples: how many offending rows of each check to return; None for all.
+            record: by default, a caller who may only read gets a warning. With True it gets `PermissionDenied`.
+
+        Raises:
+            synod.ContentError: the queries lack names, or the version cannot be read. Nothing was recorded.
+        """
+
+        def open_version(name: str) -> Data:
+            return self._connection.call(lambda md: md.open(name, storage_options=self._storage_options))
+
+        report = run_sql(self.open() if split is None else self.open().split(split), sql, open_version, examples)
+        if record is not False:
+            save = partial(record_if_allowed, version=self.id, checks=report.checks, is_required=bool(record))
+            if refusal := self._connection.call(save):
+                logger.warning("%s: %s; pass record=False", self.name, refusal)
+        return report
+
+    def record_check(
+        self, name: str, *, passed: bool | None, violations: int | None = None, rows: int | None = None
+    ) -> None:
+        """Record the result of a check that another tool has run. See `Metadata.record_check`."""
+        self._connection.call(
+            lambda metadata: metadata.record_check(self.id, name, passed=passed, violations=violations, rows=rows)
+        )
 
     def download(self, *, target: str | os.PathLike[str] | None = None) -> Path:
         """Download its files, and return their local path. See `synod.download`."""

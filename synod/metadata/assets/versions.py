@@ -284,14 +284,13 @@ class AssetStore:
         latest = await self.newest(asset.id, {PUBLISHED}, revision) if asset.last_id else None
         return "" if latest is None else latest.version
 
-    async def with_latest(self, revision: int) -> list[tuple[Asset, str]]:
-        """Return all assets, each with its `latest_number`."""
+    async def with_latest(self, revision: int) -> list[tuple[Asset, Artifact | None]]:
+        """Return all assets, each with the version that ``NAME@latest`` names."""
         assets = await self.assets(at=revision)
         last = await self.artifacts((each.last_id for each in assets if each.last_id), revision)
-        published = {each.id for each in last if each.state == PUBLISHED}
+        published = {each.id: each for each in last if each.state == PUBLISHED}
         return [
-            (each, each.last if each.last_id in published else await self.latest_number(each, revision))
-            for each in assets
+            (each, published.get(each.last_id) or await self.newest(each.id, {PUBLISHED}, revision)) for each in assets
         ]
 
     async def ensure_asset(self, txn: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:

@@ -36,6 +36,7 @@ COMMANDS = {
 FEATURES = {
     "synod.console.artifacts.s3:": ("data", "datasets"),
     "synod.console.pages.data:_read_data": ("data", "explore-data"),
+    "synod.cli.datasets.sql_checks:": ("data", "check-data"),
     "synod.console.auth.identity_provider:": ("oidc", "single-sign-on"),
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
     "replica.system.dask_pool:DaskPool": ("dask", "many-hosts"),

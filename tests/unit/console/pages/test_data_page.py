@@ -264,3 +264,14 @@ async def test_the_columns_that_the_leak_check_left_out_are_named(console, tmp_p
     (directory / "test.csv").write_text("a,b\n5,6\n")
     version = await publish(console, data=directory, copy=True)
     assert "<b>test</b> has no values in &lt;y&gt;, so it is compared" in await page(console, version)
+
+
+async def test_the_pages_of_a_version_and_the_lists_show_its_verdict(console):
+    version = await publish(console, data={"id": [1]})
+    await console.md.record_check(version, "<b>ids", passed=False, violations=1200, rows=5000)
+    await console.md.record_check(version, "schema", passed=True)
+    for path in ("/versions", "/versions?name=t", f"/artifacts/{version.id}", f"/artifacts/{version.id}/data"):
+        text = (await console.get(path)).text
+        assert '<span class="state failed">failed</span>' in text
+        assert ("&lt;b&gt;ids" in text and "1,200" in text) == path.startswith("/artifacts")
+        assert "synod.check." not in text

@@ -156,6 +156,6 @@ def test_a_gate_enforces_declared_types_as_publishing_does(run, tmp_path, *, suf
         output = run(*check, *declaration, "--fail-on-violation", status=status)
         assert ("No constraint was checked" in output) == bool(status)
         assert "option missing" not in output  # check has no such flag
-    run(*check, *declaration)  # without the gate, such a cell is an error to find
+    run(*check, *declaration, "--no-fail-on-violation")  # without the gate, such a cell is an error to find
     assert "No constraint was checked" in run(*check[:-1], *declaration, "--fail-on-violation", status=1)
     assert "names the column 'y'" in run(*check, "--type", "y=int", "--fail-on-violation", status=1)

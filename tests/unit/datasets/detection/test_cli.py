@@ -180,6 +180,7 @@ def test_violations_are_printed_and_written(small, tmp_path):
     (tmp_path / "rules.txt").write_text("t1&GT(t1.a,t1.b)\n")
     (tmp_path / "more.txt").write_text("a -> b\n")
     arguments = "check", small, "--constraints", tmp_path / "rules.txt", "--constraints", tmp_path / "more.txt"
+    arguments += ("--no-fail-on-violation",)
     assert "t1&GT(t1.a,t1.b) is violated by 3 rows (20, 40, 60)" in run(*arguments, "--html", tmp_path / "page.html")
     assert "3 rows (20, 40, 60)" in (tmp_path / "page.html").read_text(encoding="utf-8")
     assert json.loads(run(*arguments, "--json"))["violations"][0]["rows"] == [20, 40, 60]

@@ -58,12 +58,12 @@ def test_a_gate_passes_only_what_it_has_compared(gate, rows, status, said):
 @pytest.mark.parametrize(("date_format", "status"), [("%m/%d/%y", 0), ("%d/%m/%y", 7)])
 def test_the_option_that_is_named_decides(gate, date_format, status):
     pytest.importorskip("pyarrow")
-    assert "--type start=%m/%d/%y" in gate(UNDECIDED, status=0)
+    assert "--type start=%m/%d/%y" in gate(UNDECIDED, status=1)
     gate(UNDECIDED, "--type", f"start={date_format}", "--fail-on-violation", status=status)
 
 
 def test_an_undecided_constraint_does_not_hold_in_any_output(gate):
-    answer = json.loads(gate(UNDECIDED, "--json", status=0))
+    answer = json.loads(gate(UNDECIDED, "--json", "--no-fail-on-violation", status=0))
     assert (answer["constraints_hold"], "may mean" in answer["violations"][0]["undecided"]) == (False, True)
     found = detect(Table.of({"start": ["1/2/24"], "end": ["2/1/24"]}), None, [RULE])
     assert "may mean" in annotation_properties(found, 5)["violations"][0]["undecided"]
