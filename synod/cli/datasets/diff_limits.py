@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import math
 import shlex
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from replica.text.output import printable
-from synod.cli.datasets.gate import VIOLATED
-from synod.cli.exit_status import FAILED
 
 if TYPE_CHECKING:
+    from synod.datasets.checks import Check
     from synod.datasets.exploration import Diff
 
 ByColumn = Mapping[str | None, float]
@@ -74,8 +72,12 @@ def require_columns(limits: Limits, found: Diff) -> None:
             raise click.UsageError(printable(f"{problem}. Nothing was recorded"))
 
 
-def enforce_limits(limits: Limits, found: Diff) -> None:
-    """Report on standard error, and exit unless every limit is known to hold."""
+def check_limits(limits: Limits, found: Diff) -> Check | None:
+    """Report on standard error, and return the result of all limits as one check. Return None if there is no limit."""
+    from synod.datasets.checks.results import Check, name_in_split
+
+    if not (limits.drift or limits.missing_increase or limits.row_change is not None):
+        return None
     exceeded = [*_exceeded_rows(limits, found), *_exceeded_drift(limits, found), *_exceeded_missing(limits, found)]
     unchecked = list(_unchecked(limits, found))
     for line in _notes(limits, found):
@@ -84,10 +86,13 @@ def enforce_limits(limits: Limits, found: Diff) -> None:
         click.echo(printable(f"Limit exceeded: {line}"), err=True)
     for line in unchecked:
         click.echo(printable(f"Error: {line}"), err=True)
-    if exceeded or unchecked:
-        sys.exit(VIOLATED if exceeded else FAILED)
-    if limits.drift or limits.missing_increase or limits.row_change is not None:
+    if not (exceeded or unchecked):
         click.echo("No limit is exceeded.", err=True)
+    splits = found.split if found.split_before is None else f"{found.split_before} to {found.split}"
+    name, rows = name_in_split("diff limits", splits), found.counts[1]
+    if unchecked and not exceeded:
+        return Check(name=name, result="undecided", rows=rows)
+    return Check(name=name, result="failed" if exceeded else "passed", violations=len(exceeded), rows=rows)
 
 
 def _drift_limit(limits: Limits, name: str, *, grows: bool = False) -> float:

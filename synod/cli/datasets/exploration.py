@@ -11,7 +11,9 @@ import msgspec
 
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
-from synod.cli.datasets.diff_limits import Limits, enforce_limits, limit_options, require_columns
+from synod.cli.arguments import is_given
+from synod.cli.datasets.diff_limits import Limits, check_limits, limit_options, require_columns
+from synod.cli.datasets.gate import exit_unless_passed, record_checks
 from synod.cli.datasets.read_options import printing_warnings
 from synod.cli.datasets.reporting import quote_padded
 from synod.cli.datasets.stores import open_metadata, open_version, record_option, recording
@@ -60,8 +62,8 @@ def profile(
 
 @click.command()
 @click.argument("before", metavar="NAME@VERSION")
-@click.argument("after", metavar="NAME@VERSION")
-@_split
+@click.argument("after", metavar="[NAME@VERSION]", required=False)
+@click.option("--split", "splits", multiple=True, metavar="NAME", help="Only this split. Give two to compare them.")
 @click.option(
     "--key", multiple=True, metavar="COLUMN", help="A column that identifies rows. Default: the version's key."
 )
@@ -75,8 +77,8 @@ def profile(
 def diff(
     *,
     before: str,
-    after: str,
-    split: str | None,
+    after: str | None,
+    splits: tuple[str, ...],
     key: tuple[str, ...],
     limit: int,
     max_drift: dict[str | None, float],
@@ -86,20 +88,27 @@ def diff(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Print the rows or files that were added, removed and changed from one version to another.
+    """Print the rows or files that were added, removed and changed from one version or split to another.
 
     Also names the columns whose distributions have drifted, and counts the samples that splits share or that moved to
     another split. If a limit is exceeded, the command exits with status 7 after it has written its results.
+    The limits count as a check of the later version, whose result is recorded unless you pass --no-record.
     """
+    if len(splits) > 2 or (after is None and len(splits) < 2):
+        raise click.UsageError("give two versions, or two splits as in --split train --split test")
     limits = Limits(max_drift, max_missing_increase, max_row_change)
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
         from synod.datasets import exploration
 
-        old, new = (open_version(metadata, each, split) for each in (before, after))
+        old = open_version(metadata, before, splits[0] if splits else None)
+        new = open_version(metadata, after or before, splits[-1] if splits else None)
         found = exploration.diff(old, new, key=key, examples=limit)
         require_columns(limits, found)
         _report(metadata, found, _diff_lines(found), record=record, as_json=as_json)
-    enforce_limits(limits, found)
+    if check := check_limits(limits, found):
+        if record or not is_given("record"):  # a verdict holds no cell, so only --no-record leaves it out
+            record_checks(new, [check], connection, as_json=as_json)
+        exit_unless_passed([check])
 
 
 def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, record: bool, as_json: bool) -> None:
@@ -144,11 +153,13 @@ def _profile_lines(found: Profile, warnings: tuple[str, ...]) -> Iterator[str]:
     if found.splits:
         yield from _table(("SPLIT", found.unit.upper()), *found.splits.items())
         yield from _uncompared(found)
-        yield from (
-            _overlaps(found.shared, found.leaked_samples, "")
-            if found.shared
-            else ["No split shares a sample with another."]
-        )
+        yield from _overlaps(found.shared, found.leaked_samples, "")
+        if found.shared_but_for_keys:
+            keys = ", ".join(found.possible_keys)
+            yield from _overlaps(found.shared_but_for_keys, (), f"Apart from {keys}, ")
+            yield printable(f"These samples have leaked unless the values of {keys} are part of their content.")
+        elif not found.shared:
+            yield "No split shares a sample with another."
 
 
 def _uncompared(found: Profile | Diff) -> Iterator[str]:
@@ -192,7 +203,10 @@ def _named(duplicates: Sequence[Duplicate], count: int) -> Iterator[str]:
 
 def _diff_lines(found: Diff) -> Iterator[str]:
     counts = ", ".join(f"{getattr(found, kind):,} {kind}" for kind in ("added", "removed", "changed", "unchanged"))
-    yield printable(f"{found.before} to {found.after}: {found.unit} {counts}")
+    before, after = found.before, found.after
+    if found.split_before is not None:
+        before, after = f"{before} ({found.split_before})", f"{after} ({found.split})"
+    yield printable(f"{before} to {after}: {found.unit} {counts}")
     if not found.key:
         yield "There is no key, so a changed sample counts as removed and added: name one with --key."
     if found.files:

@@ -88,6 +88,7 @@ async def show(request: Request) -> Response:
     siblings = await metadata.versions(asset, at=revision) if version.version else []
     profiles = [each for each in _results(reports, Profile) if each.split == split]
     diffs = [each for each in _results(reports, Diff) if each.split == split and each.after == version.name]
+    diffs = [each for each in diffs if each.split_before is None]
     values: dict[str, Any] = {
         "profile": next(iter(profiles), None),
         "diff": next((each for each in diffs if other in {"", each.before}), None),

@@ -30,7 +30,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
 
     Args:
         before: What ``md.open`` returned, or one of its splits.
-        after: The same for the other version.
+        after: The same for the other version, or another split of the same one.
         key: The columns that identify a sample. By default a version's own key, or the path of a file.
         examples: How many added, removed, changed, leaked and moved samples to return, each.
 
@@ -59,12 +59,18 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
     with open_workspace() as space:
         space.unify_nested_types(old.schema, new.schema)
         comparison = _Comparison(space, old, new, common)
-        if keys and (repeating := comparison.find_repeated_key(keys)):
+        try:
+            counts, found = comparison.by_key(keys, examples) if keys else comparison.by_content(examples)
+        except _RepeatedKey as error:
             if given:
-                raise WrongKey(f"two samples of {repeating} have the same {' and '.join(keys)}: choose another key")
+                raise WrongKey(
+                    f"two samples of {error} have the same {' and '.join(keys)}: choose another key"
+                ) from None
             keys = []
-        counts, found = comparison.by_key(keys, examples) if keys else comparison.by_content(examples)
-        row_numbers = [find_row_numbers(space, each, common) for each in (old, new)]
+            counts, found = comparison.by_content(examples)
+        # A key is exempt from drift anyway, so it matters only where splits are compared.
+        unknown = [name for name in common if name not in keys or old.splits or new.splits]
+        row_numbers = [find_row_numbers(space, each, unknown) for each in (old, new)]
         overlaps = _find_overlaps(space, old, new, {*row_numbers[0], *row_numbers[1]}, examples)
         growing = {*keys, *_intersection(*row_numbers)}
         measured = [name for name in common if new.unit == "rows" or name not in {PATH, DIGEST}]
@@ -73,6 +79,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         before=before.name,
         after=after.name,
         split=after.split_name,
+        split_before=None if before.split_name == after.split_name else before.split_name,
         unit=new.unit,
         key=tuple(keys),
         files=_compare_files(before, after),
@@ -112,6 +119,10 @@ def _intersection(names: Sequence[str], others: Sequence[str]) -> list[str]:
     return [name for name in names if name in known]
 
 
+class _RepeatedKey(Exception):
+    """The key is not unique in the version that the message names."""
+
+
 class _Comparison:
     """Compares some columns of two versions in a workspace."""
 
@@ -127,26 +138,27 @@ class _Comparison:
         stored += [f"hash({cell}) AS h{n}" for n, cell in enumerate(cells[len(keys) :])]
         return self._space.load(table, samples, [*keys, *values], ["position", *stored])
 
-    def find_repeated_key(self, keys: Sequence[str]) -> str:
-        """Return the name of a version in which the key is not unique, if there is one."""
-        for samples in (self._old, self._new):
-            count = self._load("keyed", samples, keys, [])
-            (distinct,) = self._space.row("SELECT count(*) FROM (SELECT DISTINCT * EXCLUDE (position) FROM keyed)")
-            self._space.drop("keyed")
-            if distinct < count:
-                return samples.data.name
-        return ""
+    def _require_unique(self, table: str, samples: SampleTable, keys: Sequence[str]) -> None:
+        stored = ", ".join(f"k{n}" for n in range(len(keys)))
+        if self._space.rows(f"SELECT 1 FROM {table} GROUP BY {stored} HAVING count(*) > 1 LIMIT 1"):
+            self._space.drop("old", "new")
+            raise _RepeatedKey(samples.data.name)
 
     def by_key(self, keys: Sequence[str], limit: int) -> tuple[dict[str, Any], list[_Example]]:
-        """Count the differences between samples with the same key."""
+        """Count the differences between samples with the same key. Raises `_RepeatedKey`."""
         from synod.datasets.exploration.column_groups import column_groups
 
         space, count = self._space, 0
         by_column: dict[str, int] = {}
         changed_columns: dict[int, list[str]] = {}
         space.rows("CREATE TABLE pairs (a BIGINT, b BIGINT)")
-        for group in column_groups([name for name in self._columns if name not in keys]):
-            count = self._find_changes(keys, group)
+        for number, group in enumerate(column_groups([name for name in self._columns if name not in keys])):
+            self._load("old", self._old, keys, group)
+            count = self._load("new", self._new, keys, group)
+            if number == 0:
+                self._require_unique("old", self._old, keys)
+                self._require_unique("new", self._new, keys)
+            self._find_changes(keys, group)
             sums = "".join(f", count(*) FILTER (d{n})" for n in range(len(group)))
             _, *counts = space.row(f"SELECT count(*){sums} FROM changes")
             by_column |= {name: times for name, times in zip(group, counts, strict=True) if times}
@@ -164,10 +176,8 @@ class _Comparison:
         ]
         return _totals(count, added, removed, changed) | {"changed_by_column": by_column}, examples
 
-    def _find_changes(self, keys: Sequence[str], values: Sequence[str]) -> int:
-        """Create ``changes`` with both positions and the flags ``d0``…. Return the later version's row count."""
-        self._load("old", self._old, keys, values)
-        count = self._load("new", self._new, keys, values)
+    def _find_changes(self, keys: Sequence[str], values: Sequence[str]) -> None:
+        """Replace ``old`` and ``new`` with ``changes``, which has both positions and the flags ``d0``…."""
         same = " AND ".join(f"old.k{n} IS NOT DISTINCT FROM new.k{n}" for n in range(len(keys)))
         differs = [f"old.h{n} <> new.h{n}" for n in range(len(values))]
         flags = "".join(f", {each} AS d{n}" for n, each in enumerate(differs))
@@ -176,7 +186,6 @@ class _Comparison:
             f"ON {same} WHERE {' OR '.join(['old.position IS NULL', 'new.position IS NULL', *differs])}"
         )
         self._space.drop("old", "new")
-        return count
 
     def by_content(self, limit: int) -> tuple[dict[str, Any], list[_Example]]:
         """Count how many more or fewer times each distinct sample occurs."""

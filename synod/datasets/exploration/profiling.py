@@ -44,7 +44,7 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
     with extra("data"):
         from synod.datasets.exploration.column_groups import column_groups
         from synod.datasets.exploration.overlap import SplitContents, find_shared
-        from synod.datasets.exploration.row_numbers import find_row_numbers, without_row_numbers
+        from synod.datasets.exploration.row_numbers import find_possible_keys, find_row_numbers, without_row_numbers
         from synod.datasets.exploration.sample_table import SampleTable
         from synod.datasets.exploration.workspace import open_workspace
 
@@ -61,6 +61,9 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         row_numbers = find_row_numbers(space, samples, content) if len(samples.splits) > 1 else []
         compared = without_row_numbers(content, row_numbers)
         shared, leaked_samples = find_shared(space, samples, compared, examples)
+        keys = find_possible_keys(space, samples, compared) if len(samples.splits) > 1 and not shared else []
+        others = [name for name in compared if name not in keys]
+        but_for_keys = find_shared(space, samples, others, 0)[0] if keys and others else ()
         classes, label_counts = {}, {}
         for name, split in {"": samples, **samples.splits}.items() if label else ():
             classes[name], label_counts[name] = _count_classes(space, split, label)
@@ -80,6 +83,8 @@ def profile(data: Data, *, label: str | None = None, examples: int = EXAMPLES) -
         label_counts=label_counts,
         empty_columns=samples.empty_by_split(compared),
         row_number_columns=tuple(name for name in content if name not in compared),
+        possible_keys=tuple(keys) if but_for_keys else (),
+        shared_but_for_keys=but_for_keys,
     )
 
 

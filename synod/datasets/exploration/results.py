@@ -94,6 +94,10 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """By split, the columns that only other splits have values in. It is compared with them without these columns."""
     row_number_columns: tuple[str, ...] = ()
     """The columns that only number the rows. Splits are compared without them."""
+    possible_keys: tuple[str, ...] = ()
+    """The columns of integers or codes that are unique in each split, if `shared_but_for_keys` is not empty."""
+    shared_but_for_keys: tuple[Overlap, ...] = ()
+    """If `shared` is empty, what splits share apart from `possible_keys`. It has leaked if those are identifiers."""
 
 
 class SampleChange(msgspec.Struct, frozen=True):
@@ -139,6 +143,8 @@ class Diff(msgspec.Struct, frozen=True, kw_only=True):
     before: str
     after: str
     split: str = ""
+    split_before: str | None = None
+    """The split of `before`, if that is not `split`."""
     unit: Unit
     key: tuple[str, ...]
     """Without one, a changed sample counts as removed and added."""

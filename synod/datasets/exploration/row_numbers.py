@@ -1,4 +1,4 @@
-"""Finds the columns that only number the rows. They differ between two copies of a sample, and would hide a leak."""
+"""Finds the columns that only number or name the rows. They differ between two copies of a sample, and hide a leak."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ import pyarrow as pa
 
 from synod.datasets.exploration.column_groups import column_groups
 from synod.datasets.exploration.sample_table import SampleTable
-from synod.datasets.exploration.workspace import Workspace
+from synod.datasets.exploration.workspace import Workspace, plain_type
 
 ROWS_MIN: Final = 20
 """In a smaller table, any small integers may look like row numbers."""
 
+_UUID: Final = pa.binary(16)
 _UNNAMED_INDEX: Final = re.compile(r"column 1|Unnamed: 0(\.\d+)*|__index_level_0__")
 """What an unnamed index of pandas or R is called: in a CSV file, after pandas has read that, and in Parquet."""
 _ID_NAME: Final = re.compile(r"(?i:(^|[^a-z])(id|idx|index|row|rownames|no|nr|number|level_0))$|[a-z](Id|ID|No)$")
@@ -24,7 +25,8 @@ def find_row_numbers(space: Workspace, samples: SampleTable, columns: Sequence[s
     """Return the integer columns that are an unnamed index, or that count the rows.
 
     A column counts them if no split repeats or lacks a value, and the values fill at least half of their range, since
-    rows may have been dropped. The range starts at 0, unless the name is that of an id: years do not count rows.
+    rows may have been dropped. The range starts at 0, because years do not count rows. If the name is that of an id,
+    it may start anywhere, and each split may have a range of its own.
     """
     if samples.unit == "files":
         return []
@@ -34,6 +36,27 @@ def find_row_numbers(space: Workspace, samples: SampleTable, columns: Sequence[s
     if candidates := _distinct_at_first(space, samples, [name for name in integers if name not in found]):
         found.update(name for group in column_groups(candidates) for name in _counting(space, samples, group))
     return [name for name in integers if name in found]
+
+
+def find_possible_keys(space: Workspace, samples: SampleTable, columns: Sequence[str]) -> list[str]:
+    """Return the columns of integers, or of text without spaces, in which no split repeats a value.
+
+    Such a column may be content, as a year is, or an identifier that hides a leak.
+    """
+    if samples.unit == "files":
+        return []
+    kinds = {name: plain_type(samples.schema.field(name).type) for name in columns}
+    codes = [name for name, kind in kinds.items() if pa.types.is_integer(kind) or kind in (pa.string(), _UUID)]
+    found = []
+    for name in _distinct_at_first(space, samples, codes):
+        is_prose = "contains(trim(c0), ' ')" if kinds[name] == pa.string() else "false"
+        stored = ["hash(c0) AS code", f"{is_prose} AS is_prose"]
+        splits = enumerate(samples.splits.values())
+        rows = sum(space.load("codes", split, [name], [f"{number} AS split", *stored]) for number, split in splits)
+        (distinct,) = space.row("SELECT count(*) FROM (SELECT DISTINCT split, code FROM codes WHERE NOT is_prose)")
+        space.drop("codes")
+        found += [name] * (distinct == rows)
+    return found
 
 
 def _distinct_at_first(space: Workspace, samples: SampleTable, columns: list[str]) -> list[str]:
@@ -56,7 +79,11 @@ def _counting(space: Workspace, samples: SampleTable, names: list[str]) -> list[
         if within_splits == rows:
             query = f"SELECT count(*), min({column}), max({column}) FROM (SELECT DISTINCT {column} {present})"
             distinct, low, high = space.row(query)
-            if low >= 0 and 2 * distinct > high - (low if _ID_NAME.search(name) else 0):
+            span = high
+            if _ID_NAME.search(name):
+                spans = f"SELECT max({column})::HUGEINT - min({column}) AS span {present} GROUP BY split"
+                span = min(high - low, space.row(f"SELECT sum(span) FROM ({spans})")[0])
+            if low >= 0 and 2 * distinct > span:
                 found.append(name)
     space.drop("numbers")
     return found

@@ -8,9 +8,11 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
+from replica.client import connect
 from synod.cli.datasets.diff_limits import Limits, enforce_limits
 from synod.datasets.exploration import diff, drift, record
 from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
+from synod.metadata import Metadata
 from tests.support.docs import DOCS
 from tests.unit.cli.datasets.cli_support import run
 
@@ -206,3 +208,18 @@ def test_times_that_were_converted_to_utc_say_so(directory, zones, summary):
     found = compare(directory, pa.array(before), pa.array(after))
     assert found.summary == summary
     assert all(label.endswith("UTC") == any(zones) for label, _, _ in found.shares)
+
+
+def test_two_splits_are_compared_and_their_limits_are_a_check(run, tmp_path):
+    (tmp_path / "d").mkdir()
+    for split, region in (("train", "north"), ("test", "south")):
+        shops = [f"{region}{row % 50:02}" for row in range(300)]
+        pd.DataFrame({"shop": shops}).to_csv(tmp_path / f"d/{split}.csv", index=False)
+    run("publish", "d", tmp_path / "d", "--copy")
+    assert "give two versions" in run("diff", "d", "--split", "train", status=2)
+    said = run("diff", "d", "--split", "train", "--split", "test", "--max-drift", "0.3", status=7)
+    assert ("d@1.0.0 (train) to d@1.0.0 (test)" in said, "shop has drifted by 1," in said) == (True, True)
+    run("diff", "d", "d", "--split", "test", "--max-drift", "0.3", "--no-record")
+    with connect(f"file:{tmp_path / 'store'}") as store:
+        (check,) = Metadata(store).checks("d@1.0.0")
+    assert (check.name, check.result, check.violations) == ("diff limits (train to test)", "failed", 1)

@@ -23,6 +23,7 @@ def splits(frame, **options):
         ("n", [*range(40), *range(10)], True),
         ("n", [n * 3 // 2 for n in range(50)], True),
         ("PassengerId", range(892, 942), True),
+        ("id", [*range(1, 41), *range(100_001, 100_011)], True),
         ("year", range(1970, 2020), False),
         ("n", [n * n for n in range(50)], False),
         ("n", [0, *range(49)], False),
@@ -44,3 +45,15 @@ def test_the_commands_name_the_columns_that_they_leave_out(run, tmp_path):
         assert "The column 'column 1' only numbers the rows" in said
         assert "test has no values in y" in said
         assert "5 samples of test are also in train" in said
+
+
+@pytest.mark.parametrize("codes", [[n * n * 977 for n in range(50)], [f"c-{n * 977:x}" for n in range(50)]])
+def test_a_profile_denies_no_leak_that_a_column_of_codes_may_hide(run, directory, tmp_path, codes):
+    (tmp_path / "d").mkdir()
+    for name, content in splits(ROWS.assign(customer=codes), index=False).items():
+        (tmp_path / "d" / name).write_text(content)
+    run("publish", "d", tmp_path / "d", "--copy")
+    said = run("profile", "d", "--no-record")
+    assert ("Apart from customer, 5 samples of test are also in train" in said, "No split" in said) == (True, False)
+    clean = profile(directory(splits(ROWS[:45].assign(customer=codes[:45]), index=False)))
+    assert (clean.shared, clean.shared_but_for_keys, clean.possible_keys) == ((), (), ())
