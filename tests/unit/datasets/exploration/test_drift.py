@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from replica.client import connect
-from synod.cli.datasets.diff_limits import Limits, enforce_limits
+from synod.cli.datasets.diff_limits import Limits, check_limits
 from synod.datasets.exploration import diff, drift, record
 from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
 from synod.metadata import Metadata
@@ -123,15 +123,13 @@ def test_placeholders_among_amounts_and_dates_are_missing(directory, spelling):
 @pytest.mark.parametrize(("before", "after"), [(SPREAD, [[each] for each in SPREAD]), (SPREAD[:0], SPREAD)])
 def test_a_limit_does_not_pass_values_that_had_nothing_to_be_compared_with(directory, capsys, before, after):
     found = diff(directory({"t.parquet": {"x": before}}), directory({"t.parquet": {"x": after}}))
-    with pytest.raises(SystemExit, match="1"):
-        enforce_limits(Limits({None: 0.2}, {}, None), found)
+    assert check_limits(Limits({None: 0.2}, {}, None), found).result == "undecided"
     assert "the drift of x cannot be measured" in capsys.readouterr().err
 
 
 def test_a_limit_that_cannot_be_checked_names_the_flag_that_exempts_the_column(directory, capsys):
     found = diff(*(directory({"t.parquet": {"x": SPREAD, name: SPREAD}}) for name in ("wind speed", "wind")))
-    with pytest.raises(SystemExit, match="7"):
-        enforce_limits(Limits({None: 0.2}, {None: 0.1, "wind": 0.1}, None), found)
+    assert check_limits(Limits({None: 0.2}, {None: 0.1, "wind": 0.1}, None), found).result == "failed"
     said = capsys.readouterr().err
     for flag in (
         "--max-drift 'wind speed=1'",
@@ -139,7 +137,8 @@ def test_a_limit_that_cannot_be_checked_names_the_flag_that_exempts_the_column(d
         "--max-missing-increase wind=1",
     ):
         assert f"pass {flag}\n" in said
-    enforce_limits(Limits({None: 0.2, "wind speed": 1}, {None: 0.1, "wind speed": 1, "wind": 1}, None), found)
+    exempt = Limits({None: 0.2, "wind speed": 1}, {None: 0.1, "wind speed": 1, "wind": 1}, None)
+    assert check_limits(exempt, found).result == "passed"
 
 
 @pytest.mark.heavy
