@@ -132,7 +132,10 @@ def _time_zone(syntax: Syntax, tables: Iterable[Relation]) -> str:
     kinds = (each.schema.field(name).type for each in tables for name in each.named(syntax.names))
     zones = {str(kind.tz) for kind in kinds if getattr(kind, "tz", None)}
     zone = zones.pop() if len(zones) == 1 else "UTC"
-    return f"GMT{zone}" if zone[0] in "+-" else zone
+    if zone[0] not in "+-":
+        return zone
+    # DuckDB 1.2 knows only the offsets that have a name, whose sign is reversed.
+    return f"Etc/GMT{-int(zone[:3]):+}" if zone.endswith(":00") else f"GMT{zone}"
 
 
 def _explain(error: Exception) -> str:

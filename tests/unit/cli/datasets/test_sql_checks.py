@@ -1,6 +1,7 @@
 """`synod data check --sql` prints, writes and records its results, and its status is their verdict."""
 
 import json
+import re
 from pathlib import Path
 
 import pandas as pd
@@ -8,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from synod.cli import main
+from tests.support.docs import DOCS
 from tests.unit.cli.datasets.cli_support import run
 
 __all__ = ["run"]
@@ -93,3 +95,16 @@ def test_flags_without_effect_and_outputs_over_inputs_are_refused(check):
     assert "ends with" in check("ok", "--violations", "bad.txt", status=2)
     assert "overwritten" in check("ok", "--violations", "t.csv", status=2, table="t.csv")
     assert "holds no query" in check("", status=2)
+
+
+def test_the_guide_shows_what_the_commands_print(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path / 'store'}")
+    blocks = re.findall(r"```(\w+)\n(.*?)```", (DOCS / "how-to/check-data.md").read_text(encoding="utf-8"), re.DOTALL)
+    files = [text for kind, text in blocks if kind in {"csv", "sql"}]
+    for name, text in zip(("shops.csv", "orders.csv", "checks.sql"), files, strict=True):
+        Path(name).write_text(text)
+    steps = "".join(text for kind, text in blocks if kind == "console").split("$ synod ")[1:]
+    assert len(steps) == 4
+    for command, _, shown in (step.partition("\n") for step in steps):
+        assert CliRunner().invoke(main, command).stdout == shown

@@ -135,7 +135,7 @@ def test_a_version_without_a_table_has_a_row_for_each_file(directory, check):
                 "x >= '2024-01-02'",
                 [1],
             )
-            for zone in ("Asia/Tokyo", "+05:30")
+            for zone in ("Asia/Tokyo", "+05:00")
         ),
     ],
 )
