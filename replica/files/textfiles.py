@@ -32,6 +32,14 @@ class TextFileError(ValueError):
     """A file cannot be decoded or parsed. The message names the file and says what to do."""
 
 
+def split_bom(head: bytes, encoding: str | None = None) -> tuple[bytes, str]:
+    """Return the byte-order mark that a text begins with, if any, and the encoding of the rest.
+
+    The mark decides, or else ``encoding``, or else UTF-8. Nothing is guessed.
+    """
+    return next((each for each in _BOMS if head.startswith(each[0])), (b"", encoding or "utf-8"))
+
+
 def read_text(path: str | Path) -> str:
     """Read a file, normalizing line endings. Raises `TextFileError` and `OSError`."""
     return decode_text(Path(path).read_bytes(), str(path))
@@ -39,11 +47,8 @@ def read_text(path: str | Path) -> str:
 
 def decode_text(content: bytes, name: str) -> str:
     """Decode the content of the file ``name``, normalizing line endings. Raises `TextFileError`."""
-    encoding = "utf-8"
-    for mark, marked in _BOMS:
-        if content.startswith(mark):
-            content, encoding = content[len(mark) :], marked
-            break
+    mark, encoding = split_bom(content)
+    content = content[len(mark) :]
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
@@ -60,23 +65,21 @@ def decode_text(content: bytes, name: str) -> str:
 def text_lines(path: str | Path, length_max: int) -> Iterator[str]:
     """Stream a file's lines, each of at most ``length_max`` characters. Raises `TextFileError` and `OSError`."""
     with Path(path).open("rb") as file:
-        begin = file.peek(4)
-        encoding = next((marked for mark, marked in _BOMS if begin.startswith(mark)), "utf-8")
-        with io.TextIOWrapper(file, encoding, errors="surrogateescape") as text:
-            try:
-                for number, line in enumerate(iter(lambda: text.readline(length_max + 1), ""), 1):
-                    if len(line) > length_max:
-                        raise TextFileError(f"{path}: line {number} has more than {length_max} characters")
-                    if "\0" in line or (not line.isascii() and _UNDECODED.search(line)):
-                        raise TextFileError(f"{path}: line {number} is not UTF-8: save it as UTF-8")
-                    yield line.removeprefix("\ufeff")
-            except UnicodeDecodeError:
-                raise TextFileError(f"{path}: begins as {encoding[:6].upper()} and is not: save it as UTF-8") from None
+        text = io.TextIOWrapper(file, split_bom(file.peek(4))[1], errors="surrogateescape")
+        try:
+            for number, line in enumerate(iter(lambda: text.readline(length_max + 1), ""), 1):
+                if len(line) > length_max:
+                    raise TextFileError(f"{path}: line {number} has more than {length_max} characters")
+                if "\0" in line or (not line.isascii() and _UNDECODED.search(line)):
+                    raise TextFileError(f"{path}: line {number} is not UTF-8: save it as UTF-8")
+                yield line.removeprefix("\ufeff")
+        except UnicodeDecodeError:
+            raise TextFileError(f"{path}: begins as {text.encoding[:6].upper()} and is not: save it as UTF-8") from None
 
 
 def has_bom(content: bytes) -> bool:
     """Return True if the content starts with a byte-order mark."""
-    return content.startswith(tuple(mark for mark, _ in _BOMS))
+    return bool(split_bom(content)[0])
 
 
 def read_toml(path: str | Path) -> dict[str, Any]:

@@ -35,6 +35,10 @@ class NotATable(ContentError, ValueError):
     """A file cannot be read as a table. The message gives the location, the cause and the remedy."""
 
 
+class Undecidable(ContentError, ValueError):
+    """A filter or a constraint has no certain answer, because of a column's text. The message names the option."""
+
+
 class WrongKey(ContentError, ValueError):
     """Tables cannot be joined: a key is missing, is not unique, or has an incompatible type."""
 

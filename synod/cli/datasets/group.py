@@ -184,14 +184,14 @@ def check(
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from synod.cli.datasets import label_files
         from synod.datasets.detection.detector import detect
-        from synod.datasets.detection.readers import read_source
+        from synod.datasets.detection.readers import read_table
         from synod.datasets.detection.report import render_report
         from synod.filestore.sources import file_name
 
         report("reading the table", 0, 1)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
         protect_inputs((html, findings_path, questions_path, rows_path), (source, *labels, *constraints))
-        read = read_source(source, options, enforce_types=is_gate)
+        read = read_table(source, options)
         known = label_files.read_rounds(labels, read, other_version=other_version, reformat=reformat or None)
         if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
@@ -282,7 +282,7 @@ def _run_gate(
         if lines:
             from synod.datasets.detection.gate import check_constraints
 
-            rows, violations = check_constraints(source, lines, options, enforce_types=is_gate)
+            rows, violations = check_constraints(source, lines, options)
             checks.append(as_check(violations, _constraints_name(rules.constraints, source), rows))
             fields |= {"rows": rows} | verdict_fields(violations, len(lines))
             if not as_json:
@@ -466,9 +466,13 @@ def _open_sources(
         if split is not None and not also:
             raise click.UsageError("--split selects from NAME@VERSION, not from a file")
         return list(tables)
-    if all(map(_is_version, tables)) and options != type(options)():
+    from synod.datasets.content.declarations import READER_OPTIONS
+
+    fixed = (name for name in options.__struct_fields__ if name not in READER_OPTIONS)
+    if all(map(_is_version, tables)) and any(getattr(options, name) not in (None, {}) for name in fixed):
         raise click.UsageError(
-            "a version is read with the options that it was published with: leave out the format flags"
+            "a version is read with the options that it was published with: leave out the format flags, other than "
+            "--type, --missing and --century"
         )
     with open_metadata(connection, as_json=as_json) as metadata:
         return [open_version(metadata, each, split) if _is_version(each) else each for each in tables]

@@ -19,28 +19,36 @@ _FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "skip_rows": ("--skip-rows", {"type": click.IntRange(min=0), "metavar": "N", "help": "Lines above the header."}),
     "separator": ("--separator", {"metavar": "CHAR", "help": "One character, or tab."}),
     "quoting": ("--quoting/--no-quoting", {"help": "Whether double quotes enclose cells."}),
-    "encoding": ("--encoding", {"help": "Such as utf-8, windows-1252 or shift_jis."}),
+    "encoding": ("--encoding", {"help": "Such as windows-1252 or shift_jis. Default: UTF-8."}),
     "empty_rows": ("--empty-rows", {"type": click.Choice(["keep", "drop"]), "help": "Rows of separators alone."}),
     "sheet": ("--sheet", {"help": "The sheet of a workbook."}),
     "types": (
         "--type",
         {"multiple": True, "metavar": "COLUMN=TYPE", "help": "Such as zip=string or day=%m/%d/%y; repeatable."},
     ),
+    "missing": ("--missing", {"multiple": True, "metavar": "TEXT", "help": "Read as null, such as NA; repeatable."}),
+    "century": (
+        "--century",
+        {"type": int, "metavar": "YEAR", "help": "The first year that %y can mean, such as 1950."},
+    ),
 }
+_READER_FLAGS: Final = {name: _FLAGS[name] for name in ("types", "missing", "century", "encoding")}
+"""What a reader can declare about a version."""
 _PUBLISH_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "format": ("--format", {"type": click.Choice([*_FLAGS["format"][1]["type"].choices, "files"])}),
     "decimal": ("--decimal", {"metavar": "CHAR", "help": "The decimal mark: a point or a comma."}),
     "thousands": ("--thousands", {"metavar": "CHAR", "help": "The thousands separator."}),
-    "missing": ("--missing", {"multiple": True, "metavar": "TEXT", "help": "Read as null, such as NA; repeatable."}),
     "config": ("--config", {"help": "The configuration of a Hugging Face data set."}),
     "splits": ("--splits/--no-splits", {"help": "Whether names such as train and test make splits."}),
     "labels": ("--labels/--no-labels", {"help": "Whether directory names are classes."}),
 }
 
 
-def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def read_flags(
+    *, publishing: bool = False, version: bool = False
+) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Add the flags to a command, which receives them as the `ReadOptions` ``options``, and print its warnings."""
-    flags = _FLAGS | _PUBLISH_FLAGS if publishing else _FLAGS
+    flags = _READER_FLAGS if version else _FLAGS | (_PUBLISH_FLAGS if publishing else {})
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(command)
@@ -49,7 +57,7 @@ def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], C
             from synod.filestore.errors import ContentError
 
             given = {name: arguments.pop(name) for name in flags}
-            if given["names"] is not None:
+            if given.get("names") is not None:
                 given["names"] = [name.strip() for name in given["names"].split(",")]
             given["types"] = parse_types(given["types"])
             given["missing"] = given.get("missing") or None

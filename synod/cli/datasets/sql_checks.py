@@ -54,7 +54,7 @@ def run_sql(
         protect_inputs([output], [other])
         return other
 
-    data = _open_file(source, options) if isinstance(source, str) else source
+    data = _open_file(source, options) if isinstance(source, str) else source.with_options(options)
     report = run_queries(data, queries, open_version, examples=None if output else limit)
     if output:
         protect_labels(output)

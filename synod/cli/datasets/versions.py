@@ -16,7 +16,7 @@ from replica.files.atomic_files import AtomicFile
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
 from synod.cli.arguments import OutputPath
-from synod.cli.datasets.read_options import printing_warnings, read_flags
+from synod.cli.datasets.read_options import read_flags
 from synod.cli.datasets.stores import open_metadata, open_version, protect_inputs, protect_labels
 from synod.cli.exit_status import FAILED
 from synod.cli.md.common import store_options
@@ -107,10 +107,11 @@ def publish(
 )
 @click.option("--split", metavar="NAME", help="The split to read, such as train.")
 @store_options
-@printing_warnings
+@read_flags(version=True)
 def read(
     *,
     version: str,
+    options: Any,
     columns: str,
     output: Path | None,
     limit: int | None,
@@ -127,7 +128,7 @@ def read(
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--output")
     with content_errors(as_json=as_json):
         with open_metadata(connection, as_json=as_json) as metadata:
-            data = open_version(metadata, version, split)
+            data = open_version(metadata, version, split).with_options(options)
         protect_inputs([output], [data])
         names = [each.strip() for each in columns.split(",")] if columns else None
         if limit is None and output is None:

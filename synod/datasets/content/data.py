@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from replica.extras import extra
 from replica.text.asset_names import part_name
 from synod.datasets.content.cache import Cache
+from synod.datasets.content.declarations import Declarations, as_uploaded
 from synod.datasets.content.layouts.class_directories import ClassLabels
 from synod.datasets.content.layouts.discovery import describe, is_auxiliary
 from synod.datasets.content.layouts.labelled_files import LabelledFiles
@@ -23,7 +24,7 @@ from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
 from synod.datasets.content.layouts.sample_discovery import is_media
 from synod.datasets.content.layouts.splits import splits_by_name
 from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, Manifest
-from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.options import ReadOptions, read_options
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
 from synod.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
@@ -33,7 +34,8 @@ from synod.filestore.files import File
 from synod.filestore.listing import abbreviate
 
 if TYPE_CHECKING:
-    from synod.datasets.content.tables.filters import Condition
+    from synod.datasets.content.tables.column_types import ColumnType
+    from synod.datasets.content.tables.filters import Condition, FilterColumns
     from synod.datasets.content.tables.joins import JoinedTable
     from synod.datasets.content.tables.table import Table
     from synod.datasets.interfaces import Artifact
@@ -71,9 +73,11 @@ class Data:
         """The selected split of the directory."""
         self._package_split: str | None = None
         """The selected split among those that a package's parts define."""
+        self._declared = Declarations()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _rebuild, (self.artifact, self.parts, self.cache, self._options, self._split, self._package_split)
+        arguments = self.artifact, self.parts, self.cache, self._options, self._split, self._package_split
+        return _rebuild, arguments, {"_declared": self._declared}
 
     def __repr__(self) -> str:
         names = ", ".join(self.parts) or self.artifact.uri
@@ -155,6 +159,7 @@ class Data:
             raise NoData(f"{self.name} has no split {name!r}; it has {known or 'none'}")
         view = Data(self.artifact, cache=self.cache, storage_options=self._options)
         view.parts, view._split, view._package_split = self.parts, self._split, self._package_split
+        view._declared = self._declared
         if name not in own:
             view._split = name
             self._base._warn_of_list(name)
@@ -189,7 +194,7 @@ class Data:
         if self._package_split is None and sum(each.is_split and not each.names for each in joins) > 1:
             return [self.split(n) for n, label in self._package_splits.items() if part_name(label) == n]
         if table is not None and len(table.splits) > 1 and not self.split_name:
-            return [_rebuild(self.artifact, self.parts, self.cache, self._options, name) for name in table.splits]
+            return [self._view(self.parts, self._declared, name) for name in table.splits]
         return [self]
 
     @property
@@ -231,24 +236,60 @@ class Data:
 
     # ---------------------------------------------------------------------------------------------------------- table
 
+    def with_options(self, options: ReadOptions | Mapping[str, Any]) -> Data:
+        """Return the same data, read with further options. The version does not change.
+
+        Args:
+            options: any of ``types``, ``missing`` and ``century``, as in ``{"types": {"opened": "%d.%m.%Y"}}``. For
+                files that were uploaded, and so have no read options, also ``encoding``.
+
+        Raises:
+            ContentError: another option is given, or ``types`` names an unknown column.
+        """
+        given = read_options(options)
+        return self if given == ReadOptions() else self._declaring(self._declared.adding(given))
+
+    def _declaring(self, declared: Declarations) -> Data:
+        parts = dict(self.parts)
+        for name, part in parts.items():
+            if part is self._base or (part.artifact.uri and part.is_table):
+                own = declared.for_columns(part.schema.names) if declared.options.types else declared
+                parts[name] = part._declaring(own)
+        view = self._view(parts, declared, self._split)
+        if declared.options.types:
+            view._select_schema(declared.options.types)
+        return view
+
+    def _view(self, parts: dict[str, Data], declared: Declarations, split: str | None) -> Data:
+        view = _rebuild(self.artifact, parts, self.cache, self._options, split, self._package_split)
+        view._declared = declared
+        return view
+
     @functools.cached_property
     def _table_manifest(self) -> Manifest:
+        """The manifest with a table description, and with what the reader has declared."""
+        return self._declared.apply(self._described_manifest, is_upload=not self.manifest.format)
+
+    @property
+    def _described_manifest(self) -> Manifest:
         """The manifest with a table description. If publication stored none, it is computed once per machine."""
         manifest = self.manifest
         if manifest.format or manifest.options.format == "files":
             return manifest
         layout = LAYOUT if manifest.find_labels else UNLABELLED_LAYOUT
         cache_key = f"table {layout} of {self._fileset.cache_key} {manifest.files[0].name if manifest.files else ''}"
+        cache_key += f" in {(encoding := self._declared.options.encoding)}"
         if (cached := self.cache.note(cache_key)) is not None:
             found = replace(msgspec.json.decode(cached, type=Manifest), files=manifest.files)
         else:
             found = describe(
                 manifest.files,
                 self._fileset.open,
-                ReadOptions(),
+                ReadOptions(encoding=encoding),
                 directory=self._fileset.is_directory,
                 find_labels=manifest.find_labels,
             )
+            found = as_uploaded(found)
             self.cache.keep_note(cache_key, msgspec.json.encode(replace(found, files=())))
         for message in found.warnings:
             warn_about(self.name, message)
@@ -350,7 +391,9 @@ class Data:
         form = manifest.form | {"columns": [(name, "string") for name, _ in manifest.form["columns"]], "text": True}
         view = Data(base.artifact, cache=self.cache, storage_options=self._options)
         view._split = self._split
-        vars(view)["_table_manifest"] = replace(manifest, form=form, options=replace(manifest.options, types={}))
+        table = manifest.table and replace(manifest.table, date_formats={})
+        options = replace(manifest.options, types={}, missing=None)
+        vars(view)["_table_manifest"] = replace(manifest, form=form, options=options, table=table)
         return view
 
     def _origin(self, column: str) -> tuple[Table, str]:
@@ -359,6 +402,10 @@ class Data:
             if column in joined.names:
                 return self.parts[joined.label]._table, joined.names[column]
         return self._base._table, column
+
+    def _column_type(self, column: str) -> ColumnType:
+        table, name = self._origin(column)
+        return table.column_type(name)._replace(name=column)
 
     def _categories(self, column: str) -> tuple[Any, ...]:
         table, name = self._origin(column)
@@ -443,25 +490,21 @@ class Data:
         check_row_matches(self._joined_tables, table)
 
     def _parse_filters(self, filters: Any) -> list[Condition]:
-        """Also warn of text columns whose dates the filter misorders. That takes a scan, so its result is cached."""
-        schema = self.schema
-        from synod.datasets.content.tables.date_order import describe_misorder
+        columns = self._filter_columns
         from synod.datasets.content.tables.filters import parse_filters
 
-        conditions = parse_filters(filters, schema, self._categories)
-        terms = [term for each in conditions for term in each.date_terms]
-        for column in dict.fromkeys(term.column for term in terms):
-            own = [term for term in terms if term.column == column]
-            table, name = self._origin(column)
-            members = self._members if table is self._base._table else None
-            key = f"date order of {(self._identity, members, own)!r}"
-            if (message := self.cache.note(key)) is None:
-                message = describe_misorder(own, table.cells(name, members)).encode()
-                with suppress(OSError):  # reading does not need a writable cache
-                    self.cache.keep_note(key, message)
-            if message:
-                warn_about(f"the filter on {column!r}", message.decode())
-        return conditions
+        return parse_filters(filters, columns)
+
+    @functools.cached_property
+    def _filter_columns(self) -> FilterColumns:
+        schema = self.schema
+        from synod.datasets.content.tables.filters import FilterColumns
+
+        return FilterColumns(schema, self._column_type, self._categories, self._cells)
+
+    def _cells(self, column: str) -> Iterator[Any]:
+        table, name = self._origin(column)
+        return table.cells(name, self._members if table is self._base._table else None)
 
     def _select_schema(self, columns: Iterable[str] | None) -> Any:
         schema = self.schema
@@ -639,7 +682,8 @@ class Data:
     def _identity(self) -> tuple[Any, ...]:
         """Everything that determines the rows."""
         parts = [(name, part.artifact.type, part._identity) for name, part in self.parts.items()]
-        return VALUE_RULES, self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
+        described = self.artifact.custom.get(MANIFEST) or self.artifact.uri
+        return VALUE_RULES, self.artifact.digest, described, parts, self._declared
 
 
 def _rebuild(  # noqa: PLR0917 - pickles pass them by position

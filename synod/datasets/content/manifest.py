@@ -6,8 +6,9 @@ each block and reuse blocks cached from other versions.
 In layout (format version) 1 it is always inline. In layout 2 one above `MANIFEST_BYTES_MAX` is a gzipped JSON file next
 to the data, and the property is a stub with that file's digest. Layout 3 adds labels, from class directories and from
 metadata files. Layout 4 adds lists of media, companions and the option ``missing``. Layout 5 adds parsed types.
-Layout 6 marks a table with cells that readers of layout 5 misread, such as 12,-. A manifest has the lowest layout
-that can describe it, from 2 on.
+Layout 6 marks a table with cells that readers of layout 5 misread, such as 12,-. Layout 7 adds inferred formats of
+dates, padded numbers, times of day, the option ``century``, and ``missing`` by value and in every format. A manifest
+has the lowest layout that can describe it, from 2 on.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ from synod.filestore.files import DIGEST_BYTES, File
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
-LAYOUT: Final = 6
+LAYOUT: Final = 7
 """The manifest's format version. A reader rejects later ones."""
 
+DECIDED_LAYOUT: Final = 7
 CORRECTED_LAYOUT: Final = 6
 PARSED_LAYOUT: Final = 5
 MEDIA_LAYOUT: Final = 4
@@ -35,7 +37,7 @@ LABELLED_LAYOUT: Final = 3
 UNLABELLED_LAYOUT: Final = 2
 """The format version of a manifest without labels."""
 
-VALUE_RULES: Final = 2
+VALUE_RULES: Final = 3
 """Part of the cache key of rows, profiles and diffs. Increment it when the same files give other results."""
 
 MANIFEST_BYTES_MAX: Final = 160 << 10
@@ -58,6 +60,8 @@ class TableLayout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Arrow type names by partition column."""
     classes: dict[str, str] = {}
     """Class names by directory."""
+    date_formats: dict[str, str] = {}
+    """By column, the one format that fits its text, such as ``%d.%m.%Y``."""
 
 
 class SampleLayout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -26,6 +26,10 @@ TYPE_NAMES: Final = {
 _PARSED_TYPES: Final = ("number", "number_comma", "timestamptz")
 _TIME_FORMAT: Final = re.compile(r"(?=.*%[Yy])(?!.*(%.).*\1)(?:[^%]|%[YymdbBHIMSp])+")
 """A format of ``strptime`` with a year, in which no directive is repeated."""
+_CLOCK_FORMAT: Final = re.compile(r"(?=.*%[HI])(?!.*(%.).*\1)(?:[^%]|%[HIMSp])+")
+"""The same for a time of day."""
+
+CENTURIES: Final = range(1000, 9901)
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -42,11 +46,12 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     quoting: bool | None = None
     """False: a double quote is an ordinary character."""
     encoding: str | None = None
+    """For text without a byte-order mark; UTF-8 by default."""
     decimal: Literal[".", ","] | None = None
     thousands: Literal[".", ",", " ", "'"] | None = None
     types: dict[str, str] = {}
     """By column: string, int64, double, bool, date, timestamp, timestamptz, number, number_comma, or a format of
-    dates such as ``%d.%m.%Y``."""
+    dates or times such as ``%d.%m.%Y`` or ``%H:%M``."""
     empty_rows: Literal["keep", "drop"] | None = None
     """How to treat rows with only separators. By default they are kept, except at the end of a file."""
     sheet: str | None = None
@@ -57,7 +62,11 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     labels: bool | None = None
     """True: each file's directory is its class. False: ignore class directories and metadata files."""
     missing: tuple[str, ...] | None = None
-    """Cells of CSV or Excel that are null in every column, such as R's ``NA``."""
+    """Cells that are null in every column, such as R's ``NA``. A number also matches its other spellings."""
+    century: int | None = None
+    """The first of the hundred years that ``%y`` can mean. With 1950, 63 is 1963 and 24 is 2024."""
+    earlier_types: dict[str, str] = {}
+    """The types that were inferred for an earlier version, which inference must keep. They are not stored."""
 
 
 def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
@@ -80,6 +89,8 @@ def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
         raise ContentError("the decimal mark and the thousands separator must differ")
     if (options.skip_rows or 0) < 0:
         raise ContentError("skip_rows cannot be negative")
+    if options.century is not None and options.century not in CENTURIES:
+        raise ContentError(f"century is the first year that two digits can mean, such as 1950, not {options.century}")
     return options
 
 
@@ -90,7 +101,12 @@ def declared_decimal(options: ReadOptions) -> str:
 
 def is_parsed_type(kind: str) -> bool:
     """Return True for a declared type that `connectors.parsed_types` reads."""
-    return kind in _PARSED_TYPES or bool(_TIME_FORMAT.fullmatch(kind))
+    return kind in _PARSED_TYPES or bool(_TIME_FORMAT.fullmatch(kind)) or is_clock_format(kind)
+
+
+def is_clock_format(kind: str) -> bool:
+    """Return True for a format of times of day, such as ``%H:%M``."""
+    return bool(_CLOCK_FORMAT.fullmatch(kind))
 
 
 def _type_name(column: str, kind: Any) -> str:
@@ -100,6 +116,6 @@ def _type_name(column: str, kind: Any) -> str:
     if name is None:
         raise ContentError(
             f"{kind!r}, the type of {column!r}, is none of string, int64, double, bool, date, timestamp, "
-            f"{', '.join(_PARSED_TYPES)}, or a format of dates such as %d.%m.%Y"
+            f"{', '.join(_PARSED_TYPES)}, or a format such as %d.%m.%Y or %H:%M"
         )
     return name

@@ -19,7 +19,6 @@ from numpy.typing import NDArray
 
 from synod.datasets.detection.notation import Notation, NumberStyle
 from synod.datasets.missing_values import is_missing
-from synod.datasets.text_dates import TextDate, infer_day_first, split_date
 
 if TYPE_CHECKING:
     from synod.datasets.detection.typed_values import TypedValues
@@ -91,28 +90,11 @@ class Column:
         return replace(shown, decimal=shown.decimal or self.decimal)
 
     @cached_property
-    def dates(self) -> dict[str, TextDate]:
-        """The values that spell a date, unless the reader has given the column a type."""
-        return {} if self.typed else {value: date for value in self.values if (date := split_date(value))}
-
-    @cached_property
-    def day_first(self) -> bool | None:
-        """Like that of `notation`, but also from dates such as ``28/9/24``, which only constraints read."""
-        return infer_day_first(self.dates.values()) if self.notation.day_first is None else self.notation.day_first
-
-    @cached_property
     def is_null(self) -> NDArray[np.bool_]:
         """Which distinct values are null."""
         if self.typed is not None:
             return ~self.typed.is_present
         return np.fromiter(map({"", *self.nulls}.__contains__, self.values), bool, len(self.values))
-
-    @cached_property
-    def is_blank(self) -> NDArray[np.bool_]:
-        """Which distinct values a profile counts as missing: nulls and blank text."""
-        if self.typed is not None:
-            return self.is_null
-        return np.asarray(self.is_null | np.fromiter(map(str.isspace, self.values), bool, len(self.values)))
 
     @cached_property
     def is_present(self) -> NDArray[np.bool_]:
@@ -122,28 +104,9 @@ class Column:
         return are_present(["" if each in self.nulls else each for each in self.values] if self.nulls else self.values)
 
     @cached_property
-    def equality_codes(self) -> NDArray[np.int64]:
-        """A code for each distinct value, which all spellings of null share, as -0.0 and 0.0 do."""
-        codes = np.arange(len(self.values))
-        if self.typed is not None and self.typed.family == "number" and not self.typed.has_two_spellings:
-            is_zero = (self.typed.keys() == 0) & ~self.is_null
-            codes[is_zero] = is_zero.argmax()
-        codes[self.is_null] = self.is_null.argmax()
-        return codes
-
-    @cached_property
     def value_texts(self) -> dict[str, str]:
         """For the cells of a typed column, the value in Python's spelling."""
         return {} if self.typed is None else dict(zip(self.values, self.typed.texts, strict=True))
-
-    def without_spellings(self) -> Column:
-        """Return the column with one text for each typed value, as a Parquet export has it."""
-        if self.typed is None or not self.typed.has_two_spellings:
-            return self
-        merged = Column.of(self.name, self.typed.texts)
-        first, codes = np.unique(merged.codes, return_index=True)[1], merged.codes[self.codes]
-        typed, values = replace(self.typed, array=self.typed.array.take(first)), tuple(self.values[n] for n in first)
-        return replace(self, values=values, codes=codes, counts=np.bincount(codes), typed=typed)
 
     @cached_property
     def numbers(self) -> NDArray[np.float64]:

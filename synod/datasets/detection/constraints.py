@@ -3,8 +3,8 @@
 A constraint is a functional dependency, ``ZipCode -> City, State``, or a denial constraint: predicates joined by ``&``
 that must not all hold of two rows (``t1&t2&EQ(t1.City,t2.City)&IQ(t1.State,t2.State)``) or of one
 (``t1&GT(t1.start,t1.end)``). The predicates are EQ, IQ (not equal), LT, GT, LTE and GTE; an operand is a column of a
-row or a constant in quotes. Numbers and dates are compared by value, however the table spells them. The values are
-the reader's if it gave the column a type (`typed_values`), and are otherwise parsed from the text (`notation`).
+row or a constant in quotes. The features read cells leniently: as the reader typed them (`typed_values`), or else
+by their text (`notation`). Whether a constraint holds is decided by `checker` alone.
 """
 
 from __future__ import annotations
@@ -12,14 +12,13 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from synod.datasets.detection.context import Cells
-from synod.datasets.detection.date_readings import respell
 from synod.datasets.detection.notation import (
     Notation,
     normalize_text,
@@ -29,7 +28,6 @@ from synod.datasets.detection.notation import (
 )
 from synod.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 from synod.datasets.missing_values import is_missing
-from synod.datasets.text_dates import Reading
 
 if TYPE_CHECKING:
     from synod.datasets.detection.typed_values import TypedValues
@@ -38,9 +36,6 @@ Objects = NDArray[np.object_]
 
 PARTNERS_MAX: Final = 40
 """Maximum number of rows that a row is compared with, sampled evenly from its join partners."""
-
-FIRST_READING: Final = Reading()
-"""Of dates with short years. The detector's features use only this one."""
 
 NAMES: Final = ("breaks", "breaks_all")
 
@@ -78,11 +73,6 @@ class Predicate:
     def has_constant(self) -> bool:
         """True if an operand is a constant."""
         return min(self.left.column, self.right.column) < 0
-
-    @property
-    def tests_missing(self) -> bool:
-        """True for an equality with the empty constant, which stands for every missing value."""
-        return self.is_equality and any(each.column < 0 and not each.constant for each in (self.left, self.right))
 
     @property
     def matches_rows(self) -> bool:
@@ -160,13 +150,13 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     return tuple(found)
 
 
-def typed_operands(table: Table, predicate: Predicate, reading: Reading = FIRST_READING) -> list[TypedValues]:
+def typed_operands(table: Table, predicate: Predicate) -> list[TypedValues]:
     """Return the reader's values of both operands, or nothing if the predicate must look at text."""
     found = []
     for operand, other in ((predicate.left, predicate.right), (predicate.right, predicate.left)):
         typed = _typed(table, operand if operand.column >= 0 else other)
         if typed is not None and operand.column < 0:
-            typed = typed.read_constant(operand.constant, table.decimal, reading, is_equality=predicate.is_equality)
+            typed = typed.read_constant(operand.constant, table.decimal, is_equality=predicate.is_equality)
         if typed is None or (predicate.is_equality and typed.has_two_spellings):
             return []
         found.append(typed)
@@ -200,7 +190,7 @@ def shared_order(table: Table, predicate: Predicate) -> tuple[str, ...] | None:
     return orders.pop() if len(orders) == 1 else ()
 
 
-def normalizers(table: Table, predicate: Predicate, reading: Reading = FIRST_READING) -> list[Callable[[str], str]]:
+def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]]:
     """Return for each operand the function that makes it comparable, or no functions to compare them as they are.
 
     Equality is that of the text within one column, and if a column has two spellings of a value, such as the versions
@@ -210,7 +200,7 @@ def normalizers(table: Table, predicate: Predicate, reading: Reading = FIRST_REA
         return []
     operands = predicate.left, predicate.right
     notations = infer_notations(table, predicate)
-    functions = [normalizer(table, predicate, *each, reading) for each in zip(operands, notations, strict=True)]
+    functions = [normalizer(table, predicate, *each) for each in zip(operands, notations, strict=True)]
     if predicate.is_equality:
         for function, values in zip(functions, operand_values(table, predicate), strict=True):
             if len(set(map(function, values))) < len(values):
@@ -218,18 +208,12 @@ def normalizers(table: Table, predicate: Predicate, reading: Reading = FIRST_REA
     return functions
 
 
-def normalizer(
-    table: Table, predicate: Predicate, operand: Operand, notation: Notation, reading: Reading
-) -> Callable[[str], str]:
+def normalizer(table: Table, predicate: Predicate, operand: Operand, notation: Notation) -> Callable[[str], str]:
     """Return the function that makes one operand's values comparable."""
-    to_key = notation.normalize if predicate.is_equality else notation.sort_key
-
-    def by_text(value: str) -> str:
-        return to_key(respell(value, notation, reading, is_equality=predicate.is_equality))
-
+    by_text = notation.normalize if predicate.is_equality else notation.sort_key
     if _typed(table, operand) is None and operand.column >= 0:
         return by_text
-    typed, plain = typed_operands(table, predicate, reading), Notation(".", in_utc=notation.in_utc)
+    typed, plain = typed_operands(table, predicate), Notation(".", in_utc=notation.in_utc)
     if not typed and (operand.column < 0 or (predicate.is_equality and predicate.has_constant)):
         return by_text  # the constant is no value of the column's type, but may be a cell's spelling, such as "$5"
     if operand.column < 0:
@@ -265,7 +249,7 @@ def _own_notation(table: Table, operand: Operand) -> Notation:
         return Notation()
     column = table.columns[operand.column]
     if column.typed is None:
-        return replace(column.notation, day_first=column.day_first)
+        return column.notation
     notation = column.typed.notation
     return notation if column.typed.is_spelt or not notation.decimal else Notation(".")
 
@@ -274,7 +258,7 @@ def _has_zones(table: Table, operand: Operand) -> bool:
     if (typed := _typed(table, operand)) is not None:
         return typed.has_zone
     values = (operand.constant,) if operand.column < 0 else table.columns[operand.column].values
-    first = next(filter(None, (parse_time(respell(each, Notation(), FIRST_READING)) for each in values)), None)
+    first = next(filter(None, map(parse_time, values)), None)
     return first is not None and first.tzinfo is not None
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import copy
 import functools
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from threadpoolctl import threadpool_limits
 
+from replica.extras import extra
 from synod.datasets.detection.canonical import CanonicalTable
 from synod.datasets.detection.consistency import RowCheck, withdraw_conflicts
 from synod.datasets.detection.constraints import parse
@@ -36,9 +37,12 @@ from synod.datasets.detection.stacking import (
     without_context,
 )
 from synod.datasets.detection.substitutions import Substitutions
-from synod.datasets.detection.table import Floats, Table
-from synod.datasets.detection.violations import enforce, find_violations, warn_of_ambiguities
+from synod.datasets.detection.table import Bits, Floats, Table
 from synod.datasets.detection.voting import GroupVote
+
+if TYPE_CHECKING:
+    from synod.datasets.detection.checker import ConstraintChecker
+    from synod.datasets.detection.violations import Violation
 
 THRESHOLD = 0.5
 """The score at or above which a cell counts as an error."""
@@ -57,10 +61,7 @@ class Detector:
         self._progress = report = progress or silent
         report("reading the table", 0, 1)
         self.table = Table.of(table)
-        rules = parse(constraints or (), self.table.names)
-        for rule in rules:
-            warn_of_ambiguities(self.table, rule)
-        self._rules = rules
+        self._rules = parse(constraints or (), self.table.names)
         self._train()
 
     def _train(self) -> None:
@@ -88,8 +89,25 @@ class Detector:
             unlabelled = self._model.predict(Labels.from_cells(()), Settings())
             return CrossChecks(self._canonical.table, unlabelled >= THRESHOLD)
 
+    @functools.cached_property
+    def _checker(self) -> ConstraintChecker:
+        with extra("detection"):
+            from synod.datasets.detection.checker import ConstraintChecker
+            from synod.datasets.detection.decided_values import decided_values
+
+        return ConstraintChecker(decided_values(self.table))
+
+    def _enforce_constraints(self, probabilities: Floats, labelled: Bits) -> tuple[Violation, ...]:
+        """Return the violations of the declared types and of the constraints, and blame cells for the latter."""
+        if not self._rules:
+            return ()
+        violations = self._checker.find_violations(self._rules)
+        for constraint in violations:
+            self._checker.enforce(constraint, probabilities, labelled, THRESHOLD)
+        return (*self._checker.type_violations, *violations.values())
+
     def __getstate__(self) -> dict[str, Any]:
-        caches = {"_canonical", "_signals", "_cross_checks", "_variant"}
+        caches = {"_canonical", "_signals", "_cross_checks", "_checker", "_variant"}
         return {name: value for name, value in vars(self).items() if name not in caches}
 
     def detect(self, examples: Any = None) -> Findings:
@@ -130,9 +148,7 @@ class Detector:
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
         withdraw_conflicts(RowCheck(table, dependencies), predictions, labelled, THRESHOLD)
-        violations = find_violations(self.table, self._rules)
-        for constraint in violations:
-            enforce(self.table, constraint, predictions.probabilities, labelled, THRESHOLD)
+        violations = self._enforce_constraints(predictions.probabilities, labelled)
         return Findings(
             self.table,
             predictions.probabilities.T.copy(),
@@ -143,7 +159,7 @@ class Detector:
                 column: (canonical.to_source(column, predictions.values(column), source_labels), codes)
                 for column, codes in predictions.suggested.items()
             },
-            violations=tuple(violations.values()),
+            violations=violations,
         )
 
     def _predict(

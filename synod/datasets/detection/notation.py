@@ -1,4 +1,4 @@
-"""The one grammar of numbers and dates, by which detection, constraints and repair read the text of a cell.
+"""The one grammar of numbers and dates, by which the detector and repair read the text of a cell.
 
 A spreadsheet writes ``1.594,22`` and ``31.12.2024``, and neither sorts as text. Their normal forms are ``1594.22`` and
 ``2024-12-31``. A value such as ``1,200`` or ``1/2/2024`` has two readings. The other values of its column decide.
@@ -10,7 +10,7 @@ import math
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -36,9 +36,6 @@ _DATE: Final = re.compile(r"(?i)(\d\d?)([./-])(\d\d?)\2(\d{4})(?:,? (\d\d?):(\d\
 _YEAR_FIRST: Final = re.compile(r"(\d{4})([./-])(\d\d?)\2(\d\d?)([ T]\d\d:.+)?")
 _NANOSECONDS: Final = re.compile(r":\d\d\.\d{6}(\d{0,2}[1-9])")
 """The digits of a time that Python drops."""
-_MONTH: Final = re.compile(r"(?i)(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?[ -]\d")
-_SORTABLE: Final = re.compile(r"\d{4}[-/]\d\d(?!\d)|\d\d:\d\d(:\d\d)?$")
-"""Dates and times whose order is that of their text."""
 MONTHS: Final = 12
 
 
@@ -71,11 +68,6 @@ class Notation:
         if floats and not decimal and not any(map(cls().is_ambiguous, texts)):
             decimal = "," if any("," in value and _NUMBERS[","].fullmatch(value) for value in floats) else "."
         return cls(decimal, day_first, floats=floats)
-
-    @staticmethod
-    def reads_date(value: str) -> bool:
-        """Return True for a date that `normalize` knows. Constraints read more, through `date_readings`."""
-        return bool(_DATE.fullmatch(value) or parse_time(value))
 
     def match_number(self, value: str) -> re.Match[str] | None:
         """Split a number into its parts. The other decimal mark is tried if the column's does not fit."""
@@ -234,20 +226,3 @@ def parse_time(value: str) -> datetime | None:
         with suppress(ValueError):
             return datetime.fromisoformat(f"{found[1]}-{found[3]:0>2}-{found[4]:0>2}{found[5] or ''}")
     return None
-
-
-def find_unordered(keys: Sequence[str]) -> int | None:
-    """Return the position of a sort key such as ``12 oz`` or ``Jan 5, 2024``, whose order as text is not its value's.
-
-    A key such as ``EUR 5`` counts only beside numbers or dates. Elsewhere it is a code, which is ordered as text.
-    """
-    texts = {position: key for position, key in enumerate(keys) if not _is_ordered(key)}
-    for position, key in texts.items():
-        is_mixed = len(texts) < len(keys) and any(map(str.isdigit, key))
-        if is_mixed or key.lstrip(" +-.($\u20ac\u00a3\u00a5")[:1].isdigit() or _MONTH.match(key):
-            return position
-    return None
-
-
-def _is_ordered(key: str) -> bool:
-    return number_of_key(key) is not None or bool(_SORTABLE.match(key))

@@ -28,6 +28,8 @@ DISTINCT_MIN: Final = 5
 OUTLIER_SHARE_MAX: Final = 0.03
 OUTLIERS_ALLOWED: Final = 3
 """More cells beyond a gap than both of these are a group of their own."""
+SCATTERED_SHARE_MAX: Final = 0.1
+"""A group lies at one end of the column. If both ends have a gap, this share beyond each are still outliers."""
 
 GAP_RANGES_MIN: Final = 1.5
 """A gap is at least this many times as wide as the range below it."""

@@ -12,10 +12,11 @@ import zipfile
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from importlib.util import find_spec
 from itertools import compress
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from replica.extras import extra
 from replica.files.textfiles import read_text
@@ -41,23 +42,17 @@ CELLS_MAX: Final = 20_000_000
 def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
     """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
 
-    ``path`` may also be the data of a version (``md.open("name@1.0.0")``), which is read with its own options.
+    ``path`` may also be the data of a version (``md.open("name@1.0.0")``), which is read with its own options and
+    those that `Data.with_options` accepts.
 
     Raises `TableError`, `OSError`, and `ContentError` if a URL or a version cannot be read.
     """
-    return read_source(path, options, enforce_types=False)
-
-
-def read_source(
-    path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None, *, enforce_types: bool
-) -> Table:
-    """Like `read_table`. With ``enforce_types``, a cell that does not fit its declared type raises `ContentError`."""
     if isinstance(path, Data):
-        return _read_version(path)
+        return _read_version(path, read_options(options))
     try:
         given = read_options(options)
-        names, rows, floats, file_format, stored = read_cells(
-            str(path), given, partial(warn_about, path), CELLS_MAX, enforce_types=enforce_types
+        names, rows, floats, file_format, stored, separator = read_cells(
+            str(path), given, partial(warn_about, path), CELLS_MAX
         )
     except NotATable as error:
         raise TableError(str(error)) from None
@@ -74,29 +69,27 @@ def read_source(
     table = table.with_floats((normalize_text(name), cells) for name, cells in floats.items())
     unparsed = frozenset(names if file_format in {"csv", "excel"} else ())
     table = replace(table, decimal=declared_decimal(given), unparsed=unparsed, missing=frozenset(given.missing or ()))
-    table = _with_file_values(table, stored, given, partial(warn_about, path))
+    table = replace(table, options=msgspec.structs.replace(given, format=file_format, separator=separator or None))
+    table = _with_file_values(table, stored, table.options)
     return _as_delimited_text(table) if file_format == "csv" else table
 
 
-def _with_file_values(table: Table, stored: Any, options: ReadOptions, warn: Warn) -> Table:
+def _with_file_values(table: Table, stored: Any, options: ReadOptions) -> Table:
     """Add the stored and declared types of a file that is not published, and its nulls."""
     if stored is None:
         table = replace(table, columns=tuple(_with_placeholders(each, options) for each in table.columns))
     else:
         table = with_arrow_values(table, stored)
     if unknown := [name for name in options.types if normalize_text(name) not in table.names]:
-        warn(f"the option types names the column {unknown[0]!r}, and is ignored: there are {', '.join(table.names)}")
-    if not options.types:
+        raise TableError(f"types names the column {unknown[0]!r}; there are {', '.join(table.names)}")
+    if not options.types and not (options.missing and table.checked):
         return table
-    if find_spec("pyarrow") is None:
-        if any(map(is_parsed_type, options.types.values())):
-            warn("constraints ignore the declared formats of numbers and dates, which need the package extra data")
-        return table
-    with extra("data"):
+    with extra("detection"):
+        from synod.datasets.content.tables.checked import apply_options
         from synod.datasets.detection.typed_columns import with_declared_values
 
-    columns = (with_declared_values(each, options.types, warn) for each in table.columns)
-    return replace(table, columns=tuple(columns))
+    columns = tuple(with_declared_values(each, options) for each in table.columns)
+    return replace(table, columns=columns, checked=table.checked and apply_options(table.checked, options))
 
 
 def _with_placeholders(column: Column, options: ReadOptions) -> Column:
@@ -106,32 +99,24 @@ def _with_placeholders(column: Column, options: ReadOptions) -> Column:
     return replace(column, nulls=frozenset(options.missing or ()) | set(MISSING).intersection(absent))
 
 
-def read_columns(data: Data, names: list[str]) -> Table:
-    """Read some columns of a version for its constraints. The table lacks what only the detector needs."""
-    _require_size(data, len(names))
-    with extra("data"):
-        from synod.datasets.detection.typed_columns import encode_column
-
-    verbatim, values = data._verbatim(), data.to_arrow(names)
-    if not len(values):
-        raise TableError("the table has no rows")
-    rows = values if verbatim is data else verbatim.to_arrow(names)
-    table = Table(tuple(encode_column(normalize_text(name), rows[name]) for name in names), len(rows))
-    table = with_arrow_values(table, values, data, is_spelt=verbatim is not data)
-    fractional = set(map(normalize_text, float_fields(rows.schema)))
-    table = table.with_floats(
-        (each.name, each.values) for each in table.columns if each.name in fractional and not each.typed
-    )
-    return with_version_facts(table, data)
-
-
-def _require_size(data: Data, columns: int) -> None:
+def require_size(data: Data, columns: int) -> None:
+    """Raise `TableError` if that many columns of a version have more than `CELLS_MAX` cells."""
     if (cells := columns * len(data)) > CELLS_MAX:
         raise TableError(f"{data.name}: has {cells} cells, more than {CELLS_MAX}: use a split or a subset")
 
 
-def _read_version(data: Data) -> Table:
-    _require_size(data, len(data.schema.names))
+def _read_version(data: Data, options: ReadOptions) -> Table:
+    if options == ReadOptions():
+        return _read_published(data)
+    with extra("data"):
+        from synod.datasets.content.tables.checked import read_for_check
+
+    table = _read_published(data.with_options(msgspec.structs.replace(options, types={})))
+    return replace(table, checked=read_for_check(data, options))
+
+
+def _read_published(data: Data) -> Table:
+    require_size(data, len(data.schema.names))
     verbatim, values = data._verbatim(), data.to_arrow()
     rows = values if verbatim is data else verbatim.to_arrow()
     columns = [[normalize_text(text(cell)) for cell in column.to_pylist()] for column in rows.columns]

@@ -10,15 +10,18 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from importlib.util import find_spec
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from replica.extras import extra
-from synod.datasets.content.options import declared_decimal
+from synod.datasets.content.options import ReadOptions, declared_decimal
 from synod.datasets.detection.cells import FRACTIONAL, Column, text
 from synod.datasets.detection.notation import normalize_text, number_of_key
+
+if TYPE_CHECKING:
+    from synod.datasets.content.tables.checked import CheckedTable
 
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
@@ -46,6 +49,10 @@ class Table:
     """The index of a pandas frame, unless it is the position of each row."""
     missing: frozenset[str] = field(default=frozenset(), compare=False)
     """The further spellings of a missing value that the read options declare."""
+    checked: CheckedTable | None = field(default=None, compare=False, repr=False)
+    """The values that constraints compare, if the source has types. Otherwise `decided_values` converts the text."""
+    options: ReadOptions = field(default_factory=ReadOptions, compare=False, repr=False)
+    """For that, how the file was read, with the format and the separator that were found."""
 
     def __post_init__(self) -> None:
         """Give each column what the table knows about it."""
@@ -149,12 +156,17 @@ def with_arrow_values(table: Table, rows: Any, version: Any = None, *, is_spelt:
     with extra("data"):
         import pyarrow as pa
 
+        from synod.datasets.content.tables.checked import CheckedTable
+        from synod.datasets.content.tables.column_types import ColumnType
         from synod.datasets.detection.typed_columns import with_values
 
     rows = rows if isinstance(rows, pa.Table) else pa.table(rows)
     columns = zip(table.columns, rows.column_names, strict=True)
+    types = {name: ColumnType(name) if version is None else version._column_type(name) for name in rows.column_names}
     return replace(
-        table, columns=tuple(with_values(c, rows[name], version, name, is_spelt=is_spelt) for c, name in columns)
+        table,
+        checked=CheckedTable(rows, types),
+        columns=tuple(with_values(c, rows[name], version, name, is_spelt=is_spelt) for c, name in columns),
     )
 
 

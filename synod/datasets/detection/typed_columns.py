@@ -5,7 +5,6 @@ Arrow is optional, so other modules import this one when they need it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -13,7 +12,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from synod.datasets.content.options import Warn, is_parsed_type
+from synod.datasets.content.options import ReadOptions, is_parsed_type
 from synod.datasets.content.tables.declared_types import convert, describe_misreading
 from synod.datasets.content.tables.values import (
     category_order,
@@ -22,7 +21,7 @@ from synod.datasets.content.tables.values import (
     plain_values,
     value_type,
 )
-from synod.datasets.detection.cells import Column, text
+from synod.datasets.detection.cells import Column
 from synod.datasets.detection.notation import normalize_text
 from synod.datasets.detection.typed_values import TypedValues, family_of
 
@@ -48,27 +47,23 @@ def with_values(column: Column, cells: Any, version: Any = None, name: str = "",
         column = replace(column, categories=tuple(spellings.get(each, str(each)) for each in order))
     parsed_type = ""
     if version is not None:
-        table, own_name = version._origin(name)
-        parsed_type = table.notation(own_name)
+        parsed_type = version._column_type(name).notation
     return _with_typed(column, TypedValues(values, parsed_type, is_spelt))
 
 
-def with_declared_values(column: Column, types: Mapping[str, str], warn: Warn) -> Column:
+def with_declared_values(column: Column, options: ReadOptions) -> Column:
     """Convert a file's column as publishing would. It stays as it is if a cell does not fit, which may be the error."""
-    kind = types.get(column.name, "")
+    kind = options.types.get(column.name, "")
     if column.typed is not None and ("%" in kind or kind in {"date32", "timestamp", "timestamptz"}):
         cells = column.typed.array
     elif is_parsed_type(kind) and not column.floats:  # the point of a stored number is no thousands separator
         cells = pa.array(["" if each in column.nulls else each for each in column.values])
     else:
         return column
-    try:
-        if not (problem := describe_misreading(column.name, cells, kind)):
-            values = convert(column.name, cells, kind)
+    with suppress(pa.ArrowException):
+        if not describe_misreading(column.name, cells, kind):
+            values = convert(column.name, cells, kind, options)
             return _with_typed(column, TypedValues(values, kind if is_parsed_type(kind) else "", is_spelt=True))
-    except pa.ArrowException as error:
-        problem = str(error)
-    warn(f"{problem}. The declared type is ignored, so constraints on {column.name!r} may give wrong results")
     return column
 
 
@@ -84,20 +79,3 @@ def _with_typed(column: Column, typed: TypedValues) -> Column:
     nulls = frozenset(column.values[code] for code in np.flatnonzero(~typed.is_present))
     is_long = pa.types.is_decimal(typed.array.type) and any(len(v.strip("-0")) > DOUBLE_DIGITS for v in column.values)
     return replace(column, nulls=nulls, typed=typed if typed.family and not is_long else None)
-
-
-def encode_column(name: str, cells: Any) -> Column:
-    """Build a column without a Python call for each cell. Typed values get Arrow's spelling, not Python's."""
-    kind = value_type(cells.type)
-    if not (is_text(kind) or family_of(kind)) or pa.types.is_decimal(kind) or pa.types.is_float16(kind):
-        return Column.of(name, (normalize_text(text(cell)) for cell in cells.to_pylist()))
-    cells = cells.cast(pa.large_string()).fill_null("") if is_text(kind) else plain_values(cells)
-    encoded = cells.combine_chunks().dictionary_encode(null_encoding="encode")
-    codes, distinct = np.asarray(encoded.indices, np.int64), encoded.dictionary
-    if getattr(kind, "tz", None):  # printing each time in its zone is slow
-        distinct = distinct.cast(pa.timestamp(kind.unit))
-    values = tuple(np.asarray(distinct.cast(pa.large_string()).fill_null("")))
-    if is_text(kind) and normalize_text(joined := "\0".join(values)) != joined:
-        merged = Column.of(name, map(normalize_text, values))
-        values, codes = merged.values, merged.codes[codes]
-    return Column(name, values, codes, np.bincount(codes))

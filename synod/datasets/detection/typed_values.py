@@ -1,11 +1,10 @@
-"""The values that the reader of a table gives to a column's cells. Constraints compare these, and parse no cell.
+"""The values that the reader of a table gives to a column's cells. The detector's features use them.
 
 Only tables that Arrow has read have them, so other modules import this one when they need it.
 """
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -22,9 +21,7 @@ from synod.datasets.content.tables.values import (
     round_to_type,
     shown_numbers,
 )
-from synod.datasets.detection.date_readings import respell
 from synod.datasets.detection.notation import Notation, number_of_key, parse_time
-from synod.datasets.text_dates import Reading
 
 
 @dataclass(frozen=True, eq=False)
@@ -42,11 +39,6 @@ class TypedValues:
     def family(self) -> str:
         """``number``, ``time`` or ``truth``. Values of one family can be compared."""
         return family_of(self.array.type)
-
-    @property
-    def is_float(self) -> bool:
-        """True for a type that has NaN."""
-        return bool(pa.types.is_floating(self.array.type))
 
     @property
     def has_zone(self) -> bool:
@@ -81,34 +73,19 @@ class TypedValues:
         kind = self.array.type
         return shown_numbers(self.array) if is_narrow_float(kind) or pa.types.is_decimal(kind) else self.array
 
-    @cached_property
-    def has_nanoseconds(self) -> bool:
-        """True if microseconds would round a time."""
-        is_fine = self.family == "time" and getattr(self.array.type, "unit", "") == "ns"
-        return is_fine and bool(pc.any(pc.not_equal(pc.nanosecond(self.array), 0)).as_py())
-
-    def keys(self, *, in_utc: bool = False, in_nanoseconds: bool = False) -> NDArray[Any]:
-        """Return numbers that compare as the values do. A time is in microseconds by default. A missing value is 0."""
+    def keys(self) -> NDArray[Any]:
+        """Return numbers that compare as the values do. A time is local, in microseconds. A missing value is 0."""
         values = self._shown
         if self.family != "time":
             return np.asarray((values if self.family == "number" else values.cast(pa.int64())).fill_null(0))
-        values = pc.local_timestamp(values) if self.has_zone and not in_utc else values
-        is_exact = in_nanoseconds and self.has_nanoseconds
-        times = np.asarray(values.cast(pa.timestamp("ns" if is_exact else "us"), safe=False).cast("int64").fill_null(0))
-        if is_exact or not in_nanoseconds:
-            return times
-        # A time that nanoseconds cannot express lies before or after all that they can.
-        limit = np.iinfo(np.int64).max // 1000
-        return np.asarray(np.clip(times, -limit, limit) * 1000)
+        values = pc.local_timestamp(values) if self.has_zone else values
+        return np.asarray(values.cast(pa.timestamp("us"), safe=False).cast("int64").fill_null(0))
 
-    def read_constant(self, constant: str, decimal: str, reading: Reading, *, is_equality: bool) -> TypedValues | None:
+    def read_constant(self, constant: str, decimal: str, *, is_equality: bool) -> TypedValues | None:
         """Read a constant in the column's notation, or return None. ``decimal`` is the mark of the read options."""
         value: Any
         if self.family == "time":
-            spelt = respell(constant, self.notation, reading, is_equality=is_equality)
-            value = self._parse(constant) or parse_time(spelt) or parse_time(self.notation.sort_key(spelt))
-            if value is not None and (digits := re.search(r":\d\d\.\d{6}(\d{1,3})", spelt)):
-                return _with_nanoseconds(pa.array([value]), int(digits[1].ljust(3, "0")))
+            value = self._parse(constant) or parse_time(constant) or parse_time(self.notation.sort_key(constant))
         elif self.family == "truth":
             value = {"true": True, "false": False}.get(constant.lower())
         else:
@@ -136,13 +113,6 @@ class TypedValues:
         with suppress(pa.ArrowInvalid):
             return parse_column(pa.array([constant]), self.parsed_type)[0].as_py() if self.parsed_type else None
         return None
-
-
-def _with_nanoseconds(times: Any, nanoseconds: int) -> TypedValues:
-    """Add the digits that Python's times drop."""
-    with suppress(pa.ArrowInvalid):  # outside the years that nanoseconds can express
-        times = pc.add(times.cast(pa.timestamp("ns", times.type.tz)), pa.scalar(nanoseconds, pa.duration("ns")))
-    return TypedValues(times)
 
 
 def family_of(kind: Any) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import bz2
-import codecs
 import gzip
 import lzma
 import shutil
@@ -20,13 +19,16 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
+from replica.files.textfiles import split_bom
 from synod.datasets.content import Data, File, ReadOptions
+from synod.datasets.content.connectors.type_inference import COMMA
 from synod.datasets.content.delimited.dialect import Dialect
 from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import Manifest
 from synod.datasets.content.options import TYPE_NAMES, Warn, read_options
 from synod.datasets.content.tables.formats import TableFile, archive_members
 from synod.datasets.content.tables.table import Table
+from synod.datasets.content.tables.type_decision import earlier_types
 from synod.datasets.detection import TableError
 from synod.datasets.repair.columnar_files import edit_arrow, edit_parquet, edit_table, parse_cells, to_parquet
 from synod.datasets.repair.corrections import Correction
@@ -41,13 +43,6 @@ _COMPRESSORS: Final[dict[str, Callable[[bytes], bytes]]] = {
     ".lz4": partial(pa.compress, codec="lz4", asbytes=True),
     ".br": partial(pa.compress, codec="brotli", asbytes=True),
 }
-_BYTE_ORDER_MARKS: Final = {
-    codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF32_LE: "utf-32-le",
-    codecs.BOM_UTF32_BE: "utf-32-be",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-}
 
 
 class StagedCopy:
@@ -56,7 +51,7 @@ class StagedCopy:
     def __init__(self, data: Data, directory: Path, warn: Warn) -> None:
         self._data, self._directory, self._warn = data, directory, warn
         self._files = list(data.manifest.files)
-        self._options = data.options
+        self._options = _with_found_encoding(data._table_manifest)
         self._edits: dict[int, dict[int, dict[str, str]]] = {}
         """By the position of a file in the table."""
         self._places: list[tuple[int, int, str]] = []
@@ -108,13 +103,17 @@ class StagedCopy:
         before, after = self._data._table, Table(self._describe(options), self._open)
         if after.schema.names != before.schema.names or len(after.file_names) != len(before.file_names):
             raise TableError("the corrected files would have other columns: publish the table with the option header")
+        inferred = {n: kind for n, kind in earlier_types(self._data._table_manifest).items() if n not in declared}
         retyped = {
             old.name: (TYPE_NAMES[str(old.type)], new.type)
             for old, new in zip(before.schema, after.schema, strict=True)
             if old.type != new.type and old.name not in declared and str(old.type) in TYPE_NAMES
         }
-        if retyped:
-            options = replace(options, types=options.types | {name: old for name, (old, _) in retyped.items()})
+        # Text is kept without being declared, which would give it an order.
+        kept = {name: kind for name, kind in inferred.items() if kind in {"string", COMMA} or "%" in kind}
+        old_types = {name: old for name, (old, _) in retyped.items() if name not in kept}
+        options = replace(options, types=options.types | old_types, earlier_types=kept)
+        if retyped or kept.keys() & {column for _, _, column in self._places}:
             after = Table(self._describe(options), self._open)
         for member in range(len(before.file_names)):
             old_rows, new_rows, edits = _read(before, member), _read(after, member), self._edits.get(member, {})
@@ -171,10 +170,15 @@ class StagedCopy:
         return manifest
 
 
+def _with_found_encoding(manifest: Manifest) -> ReadOptions:
+    """Return a version's read options, with the encoding that an earlier release has detected."""
+    found = {each.get("encoding") for each in manifest.form.get("dialects", ())} - {None, "utf-16", "utf-32"}
+    return replace(manifest.options, encoding=manifest.options.encoding or min(found, default=None))
+
+
 def _edit_text(content: bytes, encoding: str, edit: Callable[[str], str]) -> bytes:
     """Edit decoded text, and keep its encoding and its byte-order mark."""
-    mark = next((each for each in _BYTE_ORDER_MARKS if content.startswith(each)), b"")
-    encoding = _BYTE_ORDER_MARKS.get(mark, encoding.removesuffix("-sig"))
+    mark, encoding = split_bom(content, encoding.removesuffix("-sig"))
     try:
         return mark + edit(content[len(mark) :].decode(encoding)).encode(encoding)
     except UnicodeEncodeError as error:

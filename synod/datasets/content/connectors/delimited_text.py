@@ -57,11 +57,11 @@ class DelimitedText:
                 if not text:
                     dialect = _infer_types(file, dialect, rows, columns)
             entries.append((dialects.setdefault(dialect, len(dialects)), rows))
-        kinds = resolve_types(columns.inferences, semicolons=any(each.separator == ";" for each in dialects))
-        columns.warn_of_lists(kinds, is_comma_separated=any(each.names and each.separator == "," for each in dialects))
-        columns.warn_of_missing_numbers(kinds)
+        kinds = resolve_types(columns.inferences, {each.separator for each in dialects if each.names})
         form = {"columns": list(kinds.items()), "dialects": list(dialects), "files": entries}
         form_options = {"thousands": options.thousands, "text": text, "declared": list(options.types)}
+        if padded := columns.padded(kinds):
+            form_options["padded"] = padded
         if options.missing:
             form_options["missing"] = list(options.missing)
         return msgspec.to_builtins(form | form_options), [rows for _, rows in entries]
@@ -97,7 +97,9 @@ class DelimitedText:
         kinds = {name: self._kinds[name] for name in columns if name in known} or {dialect.names[0]: "string"}
         # Arrow converts while it parses, but has no thousands separator and one decimal mark for all columns.
         late = {COMMA, "int64", "double"} if self._form.get("thousands") else {COMMA}
-        declared = kinds if self._form.get("missing") else self._form.get("declared", ())
+        declared = (
+            kinds if self._form.get("missing") else {*self._form.get("declared", ()), *self._form.get("padded", ())}
+        )
         types = {name: TYPES["string" if kind in late or name in declared else kind] for name, kind in kinds.items()}
         return _arrow_batches(file, dialect, rows, types)
 

@@ -37,7 +37,9 @@ class Excel:
         """See `FormatConnector`."""
         # A workbook stores numbers in binary, whichever decimal mark it displays.
         columns = TextColumns(
-            ReadOptions(decimal=".", types=options.types, missing=options.missing), warn, WORKBOOK_PATTERNS
+            ReadOptions(decimal=".", types=options.types, missing=options.missing, earlier_types=options.earlier_types),
+            warn,
+            WORKBOOK_PATTERNS,
         )
         drop_empty = options.empty_rows == "drop"
         entries, rows = [], []
@@ -50,11 +52,13 @@ class Excel:
                 if sheet.stored_floats(start, names)[name]:  # a stored 1.234 would be read as 1234
                     raise NotATable(f"{file.name}: the column {name!r} mixes numbers and text: store them all alike")
             rows.append(columns.observe(file, text_batches(names, sheet.rows(start, drop_empty=drop_empty))))
-            text.update(names[index] for index in sheet.text_columns(start) if names[index] not in options.types)
+            text.update(names[index] for index in sheet.text_columns(start))
             entries.append([sheet.name, start, list(names)])
+        text -= options.types.keys() | options.earlier_types.keys()
         kinds = [[name, "string" if name in text else kind] for name, kind in resolve_types(columns.inferences).items()]
-        columns.warn_of_missing_numbers(dict(kinds))
         form: Form = {"columns": kinds, "files": entries, "drop_empty": drop_empty}
+        if padded := columns.padded(dict(kinds)):
+            form["padded"] = padded
         if options.missing:
             form["missing"] = list(options.missing)
         return form, rows

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import io
 import json
 from collections.abc import Iterator, Sequence
@@ -90,8 +89,6 @@ def _translate_errors(file: TableFile, line: int) -> Iterator[None]:
         yield
     except json.JSONDecodeError as error:
         raise NotATable(f"{file.name}: line {line + error.lineno} is not JSON: {error.msg}") from None
-    except UnicodeDecodeError:
-        raise NotATable(f"{file.name}: is not UTF-8: set the option encoding") from None
     except (ValueError, RecursionError, pa.ArrowException) as error:
         if isinstance(error, ContentError):
             raise
@@ -132,21 +129,11 @@ def _parse_with_arrow(chunk: bytes, kind: Any) -> Any:
 
 def _read_chunks(file: TableFile, encoding: str | None) -> Iterator[tuple[int, bytes]]:
     """Yield UTF-8 chunks of whole rows, each with the number of lines before it."""
-    with file.open() as stream:
-        chunk = stream.read(CHUNK_BYTES)
-        has_bom = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        decoder = codecs.getincrementaldecoder(encoding or "utf-16")() if encoding or has_bom else None
-
-        def utf8(raw: bytes) -> bytes:
-            try:
-                return raw if decoder is None else decoder.decode(raw, final=not raw).encode()
-            except UnicodeError as error:
-                raise NotATable(f"{file.name}: {error}: set the option encoding") from None
-
-        chunk, line = utf8(chunk).removeprefix(codecs.BOM_UTF8), 0
+    with file.open_text(file.find_encoding(encoding)) as text:
+        chunk, line = text.read(CHUNK_BYTES).encode(), 0
         first = io.BytesIO(chunk.lstrip()).readline()
         document = first.startswith(b"[") or (first.endswith(b"\n") and not first.rstrip().endswith(b"}"))
-        while more := utf8(stream.read(CHUNK_BYTES)):
+        while more := text.read(CHUNK_BYTES).encode():
             if document and len(chunk) + len(more) > DOCUMENT_BYTES_MAX:
                 raise NotATable(f"{file.name} is one document above {DOCUMENT_BYTES_MAX} bytes: use JSON Lines")
             end = 0 if document else chunk.rfind(b"\n") + 1

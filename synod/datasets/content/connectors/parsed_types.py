@@ -1,6 +1,6 @@
 """Parsed types: declared types for numbers and times that are written for people, such as (1,200.50) or 31.12.2024.
 
-They are never inferred. A connector reads such a column as text, and the table parses it, so they work in every format.
+A connector reads such a column as text, and the table parses it, so they work in every format.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.integer_times import YEAR_MIN, restore_zeros
+from synod.datasets.content.options import is_clock_format
 from synod.datasets.missing_values import MISSING
 
 NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
@@ -40,6 +41,10 @@ _REWRITES: Final = (
     (r"^\+([^-])", r"\1"),
 )
 _OVERFLOW_DAYS_MAX: Final = 3
+_AFTER_SHORT_MONTHS: Final = pa.array([3, 5, 7, 10, 12])
+
+DOUBTFUL_YEARS: Final = range(2030, 2069)
+"""What ``strptime`` makes of the two digits that a spreadsheet reads as 1930 to 1968."""
 
 
 def parsed_arrow_type(kind: str) -> Any:
@@ -48,10 +53,12 @@ def parsed_arrow_type(kind: str) -> Any:
         return pa.float64()
     if kind == "timestamptz":
         return pa.timestamp("us", "UTC")
+    if is_clock_format(kind):
+        return pa.time64("us")
     return pa.timestamp("us") if re.search("%[HI]", kind) else pa.date32()
 
 
-def parse_column(cells: Any, kind: str) -> Any:
+def parse_column(cells: Any, kind: str, century: int | None = None) -> Any:
     """Convert text to a parsed type. Placeholders become null. Raises `ArrowInvalid`, which names a cell."""
     cells = trim_cells(cells)
     if kind in NUMBER_PATTERNS:
@@ -60,8 +67,14 @@ def parse_column(cells: Any, kind: str) -> Any:
         # Arrow refuses the zone's name, and more than six decimals even if the others are zeros.
         cells = pc.replace_substring(cells, " UTC", "Z")
         cells = pc.replace_substring_regex(cells, r"(\.\d{6})0+([-+Z])", r"\1\2")
+    elif is_clock_format(kind):
+        times = pc.strptime(restore_zeros(cells, kind), kind, "us", error_is_null=True)
+        _require_all(cells, pc.is_valid(times), kind)
+        cells = times
     else:
         cells = _parse_times(restore_zeros(cells, kind), kind)
+        if century is not None and "%y" in kind:
+            cells = _move_to_century(cells, century)
     return cells.cast(parsed_arrow_type(kind))
 
 
@@ -111,12 +124,38 @@ def _parse_times(cells: Any, time_format: str) -> Any:
     times = pc.strptime(cells, time_format, "us", error_is_null=True)
     # Arrow's parser is lenient: it reads 24 as the year 24, and 31 February as 3 March.
     _require_all(cells, pc.fill_null(pc.greater_equal(pc.year(times), YEAR_MIN), False), time_format)
-    for cell in pc.unique(cells.filter(pc.less_equal(pc.day(times), _OVERFLOW_DAYS_MAX))).to_pylist():
+    is_suspect = pc.and_(
+        pc.less_equal(pc.day(times), _OVERFLOW_DAYS_MAX), pc.is_in(pc.month(times), _AFTER_SHORT_MONTHS)
+    )
+    suspects = pc.unique(cells.filter(is_suspect))
+    for cell in suspects.filter(pc.match_substring_regex(suspects, "29|30|31")).to_pylist():
         try:
             datetime.strptime(cell, time_format)  # noqa: DTZ007 - only validates
         except ValueError:
             raise pa.ArrowInvalid(f"{cell!r} is not a valid date") from None
     return times
+
+
+def _move_to_century(times: Any, century: int) -> Any:
+    """Move times into the hundred years from ``century`` on, keeping the last two digits of their years."""
+    years = [str(century + (digits - century) % 100) for digits in range(100)]
+    texts = times.cast(pa.string())
+    moved = pc.take(pa.array(years), pc.utf8_slice_codeunits(texts, 2, 4).cast(pa.int8()))
+    return pc.binary_join_element_wise(moved, pc.utf8_slice_codeunits(texts, 4), "").cast(times.type)
+
+
+def find_doubtful_year(times: Any) -> int | None:
+    """Return a year that ``%y`` has placed in `DOUBTFUL_YEARS`, if there is one."""
+    last: int | None = pc.max(pc.year(times)).as_py()
+    return last if last in DOUBTFUL_YEARS else None
+
+
+def describe_doubtful_year(name: str, year: int) -> str:
+    """Say that a year may lie in either century, and name the option that decides."""
+    return (
+        f"in the column {name!r}, the year {year % 100} may mean {year - 100} or {year}. Set the option century to the "
+        f"first year that two digits can mean, as in --century {DOUBTFUL_YEARS.start - 100} or --century 2000"
+    )
 
 
 def _require_all(cells: Any, fit: Any, kind: str) -> None:

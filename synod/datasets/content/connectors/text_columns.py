@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from synod.datasets.content.connectors.registry import FileWarn
-from synod.datasets.content.connectors.type_inference import COMMA, PATTERNS, TypeInference
+from synod.datasets.content.connectors.type_inference import PATTERNS, TypeInference
 from synod.datasets.content.delimited.headers import fill_names
 from synod.datasets.content.options import ReadOptions
 from synod.datasets.content.tables.formats import TableFile
@@ -57,18 +57,9 @@ class TextColumns:
         if lacking:
             self._warn(file, f"lacks the columns {sorted(lacking)} of {other}, which are null in its rows")
 
-    def warn_of_lists(self, kinds: dict[str, str], *, is_comma_separated: bool) -> None:
-        """Warn of decimal commas in a table whose separator or other numbers suggest a decimal point."""
-        if is_comma_separated or "double" in kinds.values():
-            for name, kind in kinds.items():
-                if kind == COMMA and (message := self.inferences[name].describe_possible_lists()):
-                    self._warn("", message)
-
-    def warn_of_missing_numbers(self, kinds: dict[str, str]) -> None:
-        """Warn of numbers that the option ``missing`` lists only in another spelling."""
-        for name, kind in kinds.items():
-            if message := self.inferences[name].describe_missing_numbers(kind):
-                self._warn("", message)
+    def padded(self, kinds: dict[str, str]) -> list[str]:
+        """Return the columns that are converted once the spaces around their cells are dropped."""
+        return [name for name, kind in kinds.items() if kind != "string" and self.inferences[name].is_padded]
 
     def observe(self, file: TableFile, batches: Iterable[Any]) -> int:
         """Infer types from batches of strings; return the number of rows."""

@@ -9,14 +9,13 @@ from __future__ import annotations
 import math
 import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from synod.datasets.content.connectors.missing_numbers import MissingNumbers
 from synod.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
 from synod.datasets.content.options import ReadOptions, declared_decimal, is_parsed_type
 from synod.filestore.errors import NotATable
@@ -91,18 +90,19 @@ class TypeInference:
     def __init__(self, name: str, options: ReadOptions, patterns: dict[str, str] = PATTERNS) -> None:
         self._patterns = patterns
         self._name, self._thousands = name, options.thousands
-        self._missing = options.missing or ()
-        self._words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)
+        self._missing, self._earlier = options.missing or (), options.earlier_types.get(name)
+        self._words = _split_words(name)
         self._decimal = declared_decimal(options)
         self._declared = options.types.get(name)
-        self._parsed_mark = {"number": ".", "number_comma": ","}.get(self._declared or "")
-        listed = _strip_thousands(pa.array(self._missing), self._thousands).to_pylist() if self._missing else []
-        self._missing_numbers = MissingNumbers(listed, self._parsed_mark or self._decimal or ".,")
         if self._declared and is_parsed_type(self._declared):
             self._declared = "string"
         excluded = {".": COMMA, ",": "double"}.get(self._decimal)
         self._candidates = [] if self._declared else [each for each in PATTERNS if each != excluded]
         self._seen = False
+        self._misfit = ""
+        """The first cell that does not fit the earlier type."""
+        self.is_padded = False
+        """True if spaces surround a cell that may be converted."""
         self._grouped = True
         """Every cell could be an integer with a thousands separator."""
         self._distinct: set[str] | None = set()
@@ -113,8 +113,9 @@ class TypeInference:
     def observe(self, cells: Any) -> None:
         """Narrow the candidates with more cells. Raises `NotATable` if they do not fit a declared type."""
         cells = blank_out(cells, self._missing)
-        if self._missing_numbers and (self._declared or self._candidates):
-            self._missing_numbers.observe(cells, _strip_thousands(cells, self._thousands))
+        if self._candidates or self._declared not in {None, "string"}:
+            trimmed = pc.utf8_trim_whitespace(cells)
+            cells, self.is_padded = trimmed, self.is_padded or not trimmed.equals(cells)
         if self._declared:
             try:
                 convert_column(cells, self.resolve(continental=False), self._thousands)
@@ -126,7 +127,10 @@ class TypeInference:
         cells = pc.filter(cells, pc.invert(pc.is_in(cells, NULL_VALUES)))
         if not len(cells):
             return
-        cells, self._seen = _strip_thousands(cells, self._thousands), True
+        cells, self._seen = strip_thousands(cells, self._thousands), True
+        if self._earlier in self._candidates:
+            misfits = cells.filter(pc.invert(pc.match_substring_regex(cells, self._patterns[self._earlier])))
+            self._misfit = misfits[0].as_py() if len(misfits) else ""
         for sample in (cells[:16], cells):  # a short prefix rules out most candidates cheaply
             self._candidates = [each for each in self._candidates if _all_match(sample, self._patterns[each])]
         if not self._candidates:
@@ -158,27 +162,34 @@ class TypeInference:
         """The decimal mark, if the column has one that cannot be a thousands separator."""
         return None if self._grouped or not self._candidates else {"double": ".", COMMA: ","}.get(self._candidates[0])
 
-    def describe_possible_lists(self) -> str | None:
-        """Return a warning if a decimal comma was only inferred, and every cell could be a list, such as 1,10."""
-        cells = sorted(each for each in self._distinct or self._last_cells if "," in each)
-        if self._decimal or not cells or not all(map(_LIST.fullmatch, cells)):
-            return None
-        text, number = (shlex.quote(f"{self._name}={kind}") for kind in ("string", "number_comma"))
-        return (
-            f"in the column {self._name!r}, {cells[0]!r} is read as the number {float(cells[0].replace(',', '.'))}, "
-            f"but may be a list. To keep the text, set the option types: --type {text}. To confirm the numbers, pass "
-            f"--type {number}, or set the option decimal"
-        )
+    def may_hold_lists(self, *, expects_points: bool) -> bool:
+        """Return True if a decimal comma was only inferred, and every cell could be a list, such as 1,10.
 
-    def describe_missing_numbers(self, kind: str) -> str | None:
-        """Return a warning if the column is numeric as ``kind``, and keeps a number that ``missing`` lists."""
-        is_numeric = kind in {"int64", "double", COMMA} or self._parsed_mark
-        return self._missing_numbers.describe(self._name) if is_numeric else None
+        Unless the table suggests a decimal point, that takes a trailing zero which pads nothing, as in 1,10 beside 2,3.
+        """
+        cells = [each for each in self._distinct or self._last_cells if "," in each]
+        if self._decimal or self._earlier or not cells or not all(map(_LIST.fullmatch, cells)):
+            return False
+        fractions = {each.partition(",")[2] for each in cells}
+        has_odd_zero = len(set(map(len, fractions))) > 1 and any(len(f) > 1 and f.endswith("0") for f in fractions)
+        return expects_points or has_odd_zero
+
+    def _keep_earlier(self, kind: str) -> str:
+        if kind == "string" or kind in self._candidates:
+            return kind
+        cause = f"has cells such as {self._misfit!r:.80}" if self._misfit else "has cells that it would change"
+        raise NotATable(describe_changed_type(self._name, "number_comma" if kind == COMMA else kind, cause))
 
     def resolve(self, *, continental: bool) -> str:
-        """Return the column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands."""
+        """Return the column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands.
+
+        Raises:
+            NotATable: the column cannot keep its earlier type.
+        """
         if self._declared:
             return COMMA if (self._declared, self._decimal) == ("double", ",") else self._declared
+        if self._earlier:
+            return self._keep_earlier(self._earlier if self._earlier in TYPES else "string")
         if not self._seen or not self._candidates:
             return "string"
         kind = self._candidates[0]
@@ -192,6 +203,23 @@ class TypeInference:
         if kind == COMMA:  # only the name can tell: no program writes a version with a comma
             values = {each.replace(",", ".") for each in values if _CODE_NAME.search(self._words)}
         return "string" if _are_codes(self._words, values) else kind
+
+
+def names_codes(name: str) -> bool:
+    """Return True for the name of a column of versions or codes, whose cells only look like numbers or dates."""
+    return bool(_CODE_NAME.search(_split_words(name)))
+
+
+def _split_words(name: str) -> str:
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)
+
+
+def describe_changed_type(name: str, kind: str, cause: str) -> str:
+    """Say that a column cannot keep the type of the earlier version, and name the option that changes it."""
+    return (
+        f"the column {name!r} is {kind} in the earlier version, but {cause}. A spreadsheet may have rewritten its "
+        f"values: correct them, or declare another type with --type {shlex.quote(f'{name}=TYPE')}"
+    )
 
 
 def fit_doubles(cells: Any) -> bool:
@@ -224,14 +252,19 @@ def _are_codes(name: str, values: Iterable[str]) -> bool:
     return collide or all(len(each) < 3 and int(each) <= MINOR_VERSION_MAX for each in fractions)
 
 
-def resolve_types(inferences: dict[str, TypeInference], *, semicolons: bool = False) -> dict[str, str]:
-    """Return the type of each column, using the decimal marks of the whole table to resolve ambiguity."""
+def resolve_types(inferences: dict[str, TypeInference], separators: Collection[str] = ()) -> dict[str, str]:
+    """Return the type of each column, using the whole table's separators and decimal marks to resolve ambiguity."""
     marks = {kind.decimal_mark for kind in inferences.values()}
-    continental = "," in marks or (semicolons and "." not in marks)
-    return {name: kind.resolve(continental=continental) for name, kind in inferences.items()}
+    continental = "," in marks or (";" in separators and "." not in marks)
+    kinds = {name: kind.resolve(continental=continental) for name, kind in inferences.items()}
+    expects_points = "," in separators or "double" in kinds.values()
+    return {
+        name: "string" if kind == COMMA and inferences[name].may_hold_lists(expects_points=expects_points) else kind
+        for name, kind in kinds.items()
+    }
 
 
-def _strip_thousands(cells: Any, thousands: str | None) -> Any:
+def strip_thousands(cells: Any, thousands: str | None) -> Any:
     """Remove thousands separators that lie between groups of three digits."""
     if thousands is None:
         return cells
@@ -247,10 +280,12 @@ def blank_out(cells: Any, missing: Sequence[str]) -> Any:
 
 def convert_column(cells: Any, kind: str, thousands: str | None = None) -> Any:
     """Cast an array of text to one of `TYPES`. Empty cells become null."""
+    if kind != "string":
+        cells = pc.utf8_trim_whitespace(cells)
     is_null = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, NULL_VALUES)
     cells = pc.if_else(is_null, pa.scalar(None, pa.string()), cells)
     if kind in {"int64", "double", COMMA}:
-        cells = _strip_thousands(cells, thousands)
+        cells = strip_thousands(cells, thousands)
     if kind == COMMA:
         if pc.any(pc.match_substring(cells, ".")).as_py():
             raise pa.ArrowInvalid("a cell has a point, and the decimal mark is a comma: set thousands")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import re
 from collections import Counter
@@ -17,26 +16,18 @@ from replica.text.plurals import counted
 from synod.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
 from synod.datasets.content.delimited.headers import classify_cell, fill_names, find_header, is_evident_header
 from synod.datasets.content.options import ReadOptions, Warn
-from synod.datasets.content.tables.formats import TableFile, suffix_of
+from synod.datasets.content.tables.formats import TableFile, WrongEncoding, suffix_of
 from synod.datasets.missing_values import MISSING
 from synod.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
 from synod.filestore.errors import NotATable
 
 SAMPLE_LINES: Final = 300
-SAMPLE_BYTES: Final = 1 << 16
 SEPARATORS: Final = "\t;,|"
 """In order of preference: a comma inside a cell is more common than a tab or a semicolon."""
 
 LINES: Final = Dialect(names=("text",), separator="", quoting=False)
 """Plain text: each line is a row."""
 
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins like the mark of UTF-16, so it comes first
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _DECIMAL_COMMA: Final = re.compile(r"[-+]?\d[\d.]*(,\d+)?([eE][-+]?\d+|\s?[%‰€$£])?")
 
 
@@ -58,40 +49,13 @@ class ScanResult:
 
 def detect(file: TableFile, options: ReadOptions, warn: Warn) -> tuple[Dialect, int]:
     """Return a file's dialect and row count. Raises `NotATable`, naming the file and the line."""
-    for encoding, guessed in _encodings(file, options):
-        try:
-            scan = _detect_quoting(file, Dialect(encoding=encoding), options)
-        except UnicodeError:
-            continue
-        except NotATable as error:
-            raise NotATable(str(error) if str(error).startswith(file.name) else f"{file.name}: {error}") from None
-        if guessed:
-            warn(f"the text is not UTF-8, and was read as {encoding}: set encoding to confirm or change that")
-        for message in scan.warnings:
-            warn(message)
-        return scan.dialect, scan.rows
-    raise NotATable(f"{file.name}: is not {options.encoding or 'consistently encoded'} text: set the option encoding")
-
-
-def _encodings(file: TableFile, options: ReadOptions) -> list[tuple[str, bool]]:
-    """Return the encodings to try, each with whether it is a guess."""
-    if options.encoding is not None:
-        name = codecs.lookup(options.encoding).name
-        return [("utf-8-sig" if name == "utf-8" else name, False)]
-    with file.open() as stream:
-        head = stream.read(SAMPLE_BYTES)
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if head.startswith(mark):
-            return [(encoding, False)]
-    if b"\0" in head:
-        even, odd = head[0::2].count(0), head[1::2].count(0)
-        if max(even, odd) < len(head) / 4 or min(even, odd) > len(head) / 32:
-            raise NotATable(f"{file.name}: has zero bytes, so it is not text. If it is, set the option encoding")
-        return [("utf-16-le" if odd > even else "utf-16-be", True)]
-    valid = head.decode(errors="ignore")
-    if len(valid) - len(valid.encode("ascii", "ignore")) > len(head) - len(valid.encode()):
-        return [("utf-8-sig", False)]  # mostly UTF-8: another encoding would garble what is right
-    return [("utf-8-sig", False), ("windows-1252", True), ("latin-1", True)]
+    try:
+        scan = _detect_quoting(file, Dialect(encoding=file.find_encoding(options.encoding)), options)
+    except NotATable as error:
+        raise type(error)(str(error) if str(error).startswith(file.name) else f"{file.name}: {error}") from None
+    for message in scan.warnings:
+        warn(message)
+    return scan.dialect, scan.rows
 
 
 def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult:
@@ -145,6 +109,8 @@ def _has_bare_quotes(file: TableFile, dialect: Dialect) -> bool:
 def _try_scan(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult | None:
     try:
         scan = _scan(file, base, options)
+    except WrongEncoding:
+        raise
     except NotATable:
         return None
     return None if scan.ragged else scan

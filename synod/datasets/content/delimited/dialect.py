@@ -46,14 +46,9 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 @contextmanager
 def _open_text(file: TableFile, dialect: Dialect) -> Iterator[io.TextIOWrapper]:
-    with file.open() as stream:
-        text = io.TextIOWrapper(stream, dialect.encoding, newline="")
-        try:
-            deque(islice(text, dialect.skip), maxlen=0)
-            yield text
-        finally:
-            if not stream.closed:
-                text.detach()
+    with file.open_text(dialect.encoding) as text:
+        deque(islice(text, dialect.skip), maxlen=0)
+        yield text
 
 
 @contextmanager

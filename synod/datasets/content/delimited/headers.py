@@ -126,10 +126,15 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     columns = _profile_columns(first, body)
     typed = [(cell, values) for cell, values, kind in columns if classify_cell(cell) and (kind or not values)]
     cells = [cell for cell, _ in typed]
-    if typed and all(_YEAR.fullmatch(cell) and not any(map(_YEAR.fullmatch, values)) for cell, values in typed):
+    if typed and all(_YEAR.fullmatch(cell) and not _holds_years(values) for cell, values in typed):
         if len(cells) > 1 and cells in (sorted(set(cells)), sorted(set(cells), reverse=True)):
             return True  # one column per year
         header = True
+    elif _are_column_years(cells):
+        raise NotATable(
+            f"the first row has {', '.join(cells[:3])}, which may name the columns or be data: set "
+            " the option header (--header or --no-header)"
+        )
     elif _are_column_numbers(cells, first):
         if not first[0].strip():
             return True  # a frame with an index and numbered columns
@@ -149,6 +154,19 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     else:
         warn("the first row looks like data, so no header was assumed: set header to confirm or change that")
     return header
+
+
+def _holds_years(values: Sequence[str]) -> bool:
+    """Return True if every value looks like a year. A column of amounts may have some that do."""
+    return bool(values) and all(map(_YEAR.fullmatch, values))
+
+
+def _are_column_years(cells: Sequence[str]) -> bool:
+    """Return True if the cells are years at equal distances, or two that follow each other."""
+    if len(cells) < 2 or not all(map(_YEAR.fullmatch, cells)):
+        return False
+    steps = {abs(int(after) - int(before)) for before, after in pairwise(cells)}
+    return steps == {1} or (len(cells) > 2 and len(steps) == 1 and steps != {0})
 
 
 def _are_column_numbers(cells: Sequence[str], first: Row) -> bool:

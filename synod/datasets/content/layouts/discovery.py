@@ -26,6 +26,7 @@ from synod.datasets.content.layouts.splits import (
 )
 from synod.datasets.content.manifest import (
     CORRECTED_LAYOUT,
+    DECIDED_LAYOUT,
     LABELLED_LAYOUT,
     MEDIA_LAYOUT,
     PARSED_LAYOUT,
@@ -34,7 +35,7 @@ from synod.datasets.content.manifest import (
     SampleLayout,
     TableLayout,
 )
-from synod.datasets.content.options import ReadOptions, is_parsed_type
+from synod.datasets.content.options import ReadOptions, is_clock_format, is_parsed_type
 from synod.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 from synod.filestore.errors import MissingLibrary, NotATable
 from synod.filestore.files import File
@@ -106,7 +107,9 @@ def describe(
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
             described without a table instead, with a warning, unless options were given.
     """
-    plain = Manifest(layout=_lowest_layout(options), files=tuple(files), options=replace(options, format="files"))
+    plain = Manifest(
+        layout=_lowest_layout(options), files=tuple(files), options=replace(options, format="files", earlier_types={})
+    )
     if options.format == "files" and not options.labels:
         return plain
     warnings = Warnings()
@@ -123,7 +126,7 @@ def describe(
         if (selection := select(openers, options, warnings)) is None:
             if options.labels:
                 raise NotATable(_NO_CLASSES)
-            if replace(options, labels=None, splits=None) != ReadOptions():
+            if replace(options, labels=None, splits=None, earlier_types={}) != ReadOptions():
                 raise NotATable(f"the format of {abbreviate(list(openers))} is unknown: set the option format")
             return replace(plain, warnings=warnings.messages())
         if find_labels:
@@ -138,8 +141,10 @@ def describe(
 
 
 def _lowest_layout(options: ReadOptions, samples: SampleLayout | None = None) -> int:
-    if samples is not None and samples.metadata is not None and samples.metadata.layout == CORRECTED_LAYOUT:
-        return CORRECTED_LAYOUT
+    if options.century is not None or any(map(is_clock_format, options.types.values())):
+        return DECIDED_LAYOUT
+    if samples is not None and samples.metadata is not None and samples.metadata.layout >= CORRECTED_LAYOUT:
+        return samples.metadata.layout
     if any(map(is_parsed_type, options.types.values())):
         return PARSED_LAYOUT
     if options.missing is not None or (samples is not None and (samples.listed or samples.companions)):
@@ -247,7 +252,7 @@ def _describe_table(
     manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings
 ) -> Manifest:
     connector = connector_class(selection.format)
-    from synod.datasets.content.tables.table import Table
+    from synod.datasets.content.tables.type_decision import decide_types
 
     index = {file.name: number for number, file in enumerate(manifest.files)}
     position = {name: number for number, name in enumerate(selection.names)}
@@ -257,8 +262,6 @@ def _describe_table(
         for name in selection.names
     ]
     options = replace(manifest.options, format="text") if selection.format == "text" else manifest.options
-    if options.missing and selection.format not in {"csv", "excel"}:
-        warnings.add("", f"the option missing applies to CSV and Excel, and has no effect on {selection.format}")
     form, rows = connector.learn(members, options, warnings.add)
     layout = TableLayout(
         members=tuple(index[name] for name in selection.names),
@@ -269,12 +272,7 @@ def _describe_table(
     )
     if selection.classes:
         manifest = replace(manifest, layout=max(manifest.layout, LABELLED_LAYOUT))
-    manifest = replace(manifest, format=selection.format, form=form, table=layout)
-    table = Table(manifest, open_file)
-    manifest = replace(manifest, layout=table.check(warnings.add))
-    for message in table.text_warnings():
-        warnings.add("", message)
-    return manifest
+    return decide_types(replace(manifest, format=selection.format, form=form, table=layout), open_file, warnings.add)
 
 
 def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:

@@ -42,6 +42,7 @@ class MediaFinder:
         warn: FileWarn,
     ) -> None:
         self._files, self._has_splits = manifest.files, manifest.options.splits is not False
+        self._encoding = manifest.options.encoding
         self._index = {file.name: number for number, file in enumerate(manifest.files)}
         self._open_file, self._describe_table, self._warn = open_file, describe_table, warn
 
@@ -92,7 +93,7 @@ class MediaFinder:
             if all(suffix_of(name) == "txt" for name in lists.values()):
                 for split, name in lists.items():
                     file = TableFile(name, partial(self._open_file, self._files[self._index[name]]), split)
-                    entries[split] = index.read_lines(file, self._warn)
+                    entries[split] = index.read_lines(file, self._encoding, self._warn)
             else:
                 metadata = self._describe_table(lists)
                 for member, split in enumerate(lists):

@@ -53,10 +53,10 @@ class MediaIndex:
                 return found
         return None
 
-    def read_lines(self, file: TableFile, warn: FileWarn) -> list[str | None]:
+    def read_lines(self, file: TableFile, encoding: str | None, warn: FileWarn) -> list[str | None]:
         """Return the file that each line of a text names. Raises `NotATable` if most name none."""
-        with file.open() as stream:
-            lines = stream.read().decode("utf-8-sig", "replace").splitlines()
+        with file.open_text(file.find_encoding(encoding)) as text:
+            lines = text.read().splitlines()
         found, has_more_words = [], False
         for line in filter(None, map(str.strip, lines)):
             name = self.find(line, file.split)

@@ -43,7 +43,15 @@ class Predecessor:
         """Return the given options with those that they omit. Raises `ContentError`."""
         own = read_options(given)
         types = self.manifest.options.types | own.types
-        return read_options(msgspec.to_builtins(own) | self._omitted(own) | {"types": types})
+        kept = {"types": types, "earlier_types": self._inferred_types(types)}
+        return read_options(msgspec.to_builtins(own) | self._omitted(own) | kept)
+
+    def _inferred_types(self, declared: Mapping[str, str]) -> dict[str, str]:
+        if self._is_frame or (table := _table_manifest(self.manifest)).format not in {"csv", "excel", "json"}:
+            return {}
+        from synod.datasets.content.tables.type_decision import earlier_types
+
+        return {name: kind for name, kind in earlier_types(table).items() if name not in declared}
 
     def warn_of_omissions(self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, *, has_key: bool) -> None:
         """Log the key and the options that the predecessor has and a new version lacks."""
@@ -153,7 +161,10 @@ class Predecessor:
 
     def _omitted(self, given: ReadOptions) -> dict[str, Any]:
         options = self.manifest.options
-        parsing = {} if self._is_frame else msgspec.to_builtins(options)
+        parsing = msgspec.to_builtins(options)
+        if self._is_frame:  # what spells a missing value in a text file may be a value in a frame
+            applying = {"century"} if self.manifest.format in {"csv", "excel"} else {"century", "missing"}
+            parsing = {name: value for name, value in parsing.items() if name in applying}
         omitted = {name: value for name, value in parsing.items() if getattr(given, name) is None}
         if self.manifest.samples is not None and not options.labels:
             # Discovery stored the format "files". As an option, it would switch the labels off.

@@ -19,7 +19,7 @@ from synod.datasets.content.delimited.dialect import read_rows
 from synod.datasets.content.options import ReadOptions, Warn
 from synod.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 from synod.datasets.content.tables.workbooks import Sheet
-from synod.filestore.errors import ContentError, NotATable
+from synod.filestore.errors import NotATable
 from synod.filestore.sources import Source, file_name
 
 _FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
@@ -36,22 +36,19 @@ class Cells(NamedTuple):
     file_format: str
     stored: Any = None
     """The Arrow table, if the format stores types."""
+    separator: str = ""
 
 
-def read_cells(
-    location: str, options: ReadOptions, warn: Warn, cells_max: int, *, enforce_types: bool = False
-) -> Cells:
+def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> Cells:
     """Read a table. Cells of delimited text are returned verbatim.
 
     Raises:
         NotATable: the file cannot be read, or has more than ``cells_max`` cells.
-        ContentError: it cannot be fetched, or ``enforce_types`` is set and publishing would refuse its declared types.
+        ContentError: it cannot be fetched.
     """
-    with _local_copy(Source(location)) as path:
+    with local_copy(Source(location)) as path:
         file = TableFile(file_name(location), partial(open, path, "rb"))
-        found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
-        if enforce_types:
-            _require_declared_types(file, path, replace(options, format=found))
+        found = format_of(file, options)
         rows: Iterable[list[str]]
         dialect = stored = None
         floats: dict[str, set[str]] = {}
@@ -86,26 +83,14 @@ def read_cells(
         for index, name in enumerate(names):
             if name in float_columns:  # a declared type does not say what a comma means
                 floats[name] = {row[index] for row in rows if "," not in row[index]}
-        return Cells(list(names), rows, floats, found if dialect is None else "csv", stored)
+        return Cells(
+            list(names), rows, floats, found if dialect is None else "csv", stored, dialect.separator if dialect else ""
+        )
 
 
-def _require_declared_types(file: TableFile, path: str, options: ReadOptions) -> None:
-    """Read a file as publishing does, if it has declared types. Raises `ContentError` if that fails."""
-    if not options.types:
-        return
-    with extra("data"):
-        from synod.datasets.content.connectors.type_inference import MISFIT_ADVICE
-        from synod.datasets.content.layouts.discovery import describe
-        from synod.filestore.files import File
-
-    def open_file(_: File) -> Any:
-        return open(path, "rb")
-
-    try:
-        describe([File(file.name, os.path.getsize(path), "")], open_file, options, directory=False)
-    except NotATable as error:
-        problem = str(error).removesuffix(MISFIT_ADVICE)  # the command has no flag for the option missing
-        raise ContentError(f"{problem}. No constraint was checked: correct the file or --type") from None
+def format_of(file: TableFile, options: ReadOptions) -> str:
+    """Return the format of a file that must be a table."""
+    return options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
 
 
 def _require_size(file: TableFile, cells: int, cells_max: int) -> None:
@@ -139,7 +124,7 @@ def _string_rows(batch: Any) -> Iterator[list[str]]:
 
 
 @contextmanager
-def _local_copy(source: Source) -> Iterator[str]:
+def local_copy(source: Source) -> Iterator[str]:
     """Yield a path that can be read repeatedly. A URL or a pipe is copied to a temporary file."""
     if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
         yield source.path

@@ -8,10 +8,13 @@ from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 
 from synod.datasets.content.connectors.integer_times import find_ambiguous_digits, find_misread_count, restore_zeros
 from synod.datasets.content.connectors.parsed_types import (
     DECIMAL_MARKS,
+    describe_doubtful_year,
+    find_doubtful_year,
     has_dash_for_cents,
     normalize_numbers,
     parse_column,
@@ -19,8 +22,8 @@ from synod.datasets.content.connectors.parsed_types import (
     suggest_type,
     trim_cells,
 )
-from synod.datasets.content.connectors.type_inference import TYPES
-from synod.datasets.content.options import ReadOptions, declared_decimal
+from synod.datasets.content.connectors.type_inference import COMMA, TYPES, convert_column
+from synod.datasets.content.options import ReadOptions, declared_decimal, is_clock_format
 
 _COUNTED_UNITS: Final = {"date32": "days", "timestamp": "microseconds", "timestamptz": "microseconds"}
 """What a stored integer counts, by its declared type."""
@@ -31,18 +34,27 @@ def arrow_type(kind: str) -> Any:
     return TYPES[kind] if kind in TYPES else parsed_arrow_type(kind)
 
 
-def convert(name: str, cells: Any, kind: str) -> Any:
+def convert(name: str, cells: Any, kind: str, options: ReadOptions) -> Any:
     """Convert a column as it is stored to its declared type. Raises `ArrowException`."""
-    if not _is_parsed(cells, kind):
+    if kind == "string" or not is_parsed(cells, kind):
         return cells.cast(arrow_type(kind))
     try:
-        return cells.cast(TYPES[kind]) if kind in TYPES else parse_column(cells, kind)
+        if kind not in TYPES:
+            return parse_column(cells, kind, options.century)
+        has_comma = (kind, declared_decimal(options)) == ("double", ",")
+        return convert_column(cells.cast(pa.string()), COMMA if has_comma else kind, options.thousands)
     except pa.ArrowInvalid as error:
         problem = f"the column {name!r} is not {kind}: {str(error).partition('. ')[0]}"
         raise pa.ArrowInvalid(problem + suggest_type(cells, kind)) from None
 
 
-def _is_parsed(cells: Any, kind: str) -> bool:
+def options_for(file_format: str, options: ReadOptions) -> ReadOptions:
+    """Return the options for `convert`. Only in CSV do the marks say how every number is written."""
+    return options if file_format == "csv" else replace(options, decimal=None, thousands=None)
+
+
+def is_parsed(cells: Any, kind: str) -> bool:
+    """Return True if a declared type reads the cells' text, rather than their stored values."""
     # A cast would take 20240102 for a count of days, and ignore the declared format.
     has_date_digits = "%" in kind and not pa.types.is_temporal(cells.type)
     return has_date_digits or "string" in str(cells.type)
@@ -50,7 +62,7 @@ def _is_parsed(cells: Any, kind: str) -> bool:
 
 def describe_correction(name: str, cells: Any, kind: str) -> str | None:
     """Describe a cell that release 0.9.0 does not read as `convert` does, if there is one."""
-    if kind in TYPES or kind == "timestamptz" or not _is_parsed(cells, kind):
+    if kind in TYPES or kind == "timestamptz" or is_clock_format(kind) or not is_parsed(cells, kind):
         return None
     cells = trim_cells(cells)
     if kind in DECIMAL_MARKS:
@@ -76,7 +88,7 @@ def describe_misreading(name: str, cells: Any, kind: str) -> str | None:
             f"{_COUNTED_UNITS[kind]} since 1970: convert them to times first, as with pandas.to_datetime(column, "
             "unit='s'), or declare a format such as %Y%m%d"
         )
-    if "%" in kind and _is_parsed(cells, kind) and (cell := find_ambiguous_digits(trim_cells(cells), kind)):
+    if "%" in kind and is_parsed(cells, kind) and (cell := find_ambiguous_digits(trim_cells(cells), kind)):
         return f"in the column {name!r}, {cell!r} has several readings as {kind}: write each field with all its digits"
     return None
 
@@ -90,6 +102,7 @@ class DeclarationCheck:
 
     def __init__(self, name: str, options: ReadOptions, file_format: str) -> None:
         self._name, self._kind, self._decimal = name, options.types[name], declared_decimal(options)
+        self._options = options_for(file_format, options)
         # Only CSV stores no numbers. In the text of a stored number, a point is the decimal mark for certain.
         self._doubtful_marks = "," if file_format != "csv" and self._kind == "number" else ".,"
         self._examples: dict[str, Any] = {}
@@ -101,16 +114,25 @@ class DeclarationCheck:
         """Check more cells, as they are stored. Raises `ArrowException` if they cannot be read rightly."""
         if problem := describe_misreading(self._name, cells, self._kind):
             raise pa.ArrowInvalid(problem)
-        values = convert(self._name, cells, self._kind)
+        values = convert(self._name, cells, self._kind, self._options)
+        is_open = "%y" in self._kind and self._options.century is None and is_parsed(cells, self._kind)
+        if is_open and (year := find_doubtful_year(values)):
+            raise pa.ArrowInvalid(describe_doubtful_year(self._name, year))
         self.has_corrections = self.has_corrections or bool(describe_correction(self._name, cells, self._kind))
         if self._kind == "date32" and _is_counted(cells, self._kind):
             self._keep_example("days", cells, values, pc.is_valid(cells))
-        if self._kind not in DECIMAL_MARKS or not _is_parsed(cells, self._kind):
+        if self._kind not in DECIMAL_MARKS or not is_parsed(cells, self._kind):
             return
         cells = trim_cells(cells)
         is_percent = pc.match_substring_regex(cells, "[%\uff05]")
         self._keep_example("percent", cells, values, is_percent)
         self._keep_example("plain", cells, values, pc.and_not(pc.not_equal(values, 0), is_percent))
+        if {"percent", "plain"} <= self._examples.keys():
+            raise pa.ArrowInvalid(
+                f"in the column {self._name!r}, the type {self._kind} would read {self._examples['percent']} and "
+                f"{self._examples['plain']}, which may be two scales: a workbook stores 5% as 0.05. Write all of the "
+                "column's percentages in one way"
+            )
         if self._decimal not in {"", DECIMAL_MARKS[self._kind]}:
             pattern = rf"^-?[1-9]\d{{0,2}}[{self._doubtful_marks}]\d{{3}}$"
             self._keep_example("ambiguous", cells, values, pc.match_substring_regex(normalize_numbers(cells), pattern))
@@ -127,11 +149,6 @@ class DeclarationCheck:
             yield (
                 f"{reads} {examples['ambiguous']}, whatever the options decimal and thousands say. For the decimal "
                 f"mark {self._decimal!r}, pass --type {shlex.quote(f'{self._name}={other}')}"
-            )
-        if "percent" in examples and "plain" in examples:
-            yield (
-                f"{reads} {examples['percent']} and {examples['plain']}, which may be two scales: a workbook stores "
-                "5% as 0.05. Write all of the column's percentages in one way"
             )
         if "days" in examples:
             yield f"{reads} {examples['days']}, counting days since 1970. If that is wrong, declare a format of dates"

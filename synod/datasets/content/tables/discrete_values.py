@@ -17,7 +17,6 @@ from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 RELATIONS: Final = {
     "=": operator.eq,
@@ -118,9 +117,9 @@ def _from_steps(steps: list[int], kind: Any) -> Any:
     return pa.array(steps, f"int{kind.bit_width}").view(kind)
 
 
-def compare(name: str, relation: str, steps: Fraction, kind: Any) -> Any:
-    """Return the expression for a comparison with a value of `to_steps`. As in Arrow, no null satisfies it."""
-    column, (lowest, highest) = pc.field(name), _range(kind)
+def compare(column: Any, relation: str, steps: Fraction, kind: Any) -> Any:
+    """Return the expression that compares a column with a value of `to_steps`. As in Arrow, no null satisfies it."""
+    lowest, highest = _range(kind)
     is_equality = relation in {"=", "==", "!="}
     if not lowest <= steps <= highest or (is_equality and steps.denominator != 1):
         holds_for_all = RELATIONS[relation](lowest, steps)

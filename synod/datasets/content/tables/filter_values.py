@@ -31,7 +31,7 @@ def compare(name: Any, relation: str, value: Any, field: Any) -> Any:
     """Return the expression for a term with one of `RELATIONS`. Raises `ContentError`."""
     kind = value_type(field.type)
     if is_discrete(kind) and (steps := _read_steps(value, field)) is not None:
-        return discrete_values.compare(name, relation, steps, kind)
+        return discrete_values.compare(pc.field(name), relation, steps, kind)
     return RELATIONS[relation](
         column_of(name, field), _read_float(value, kind) if pa.types.is_floating(kind) else value
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -13,14 +13,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
-from synod.datasets.content.tables.date_order import DateTerm, date_terms
+from synod.datasets.content.connectors.parsed_types import describe_doubtful_year, find_doubtful_year
+from synod.datasets.content.tables.column_types import ColumnType
 from synod.datasets.content.tables.discrete_values import RELATIONS
 from synod.datasets.content.tables.filter_values import column_of, compare, read_members
+from synod.datasets.content.tables.text_terms import TextColumn
 from synod.datasets.content.tables.values import describe_unordered, is_ordered, is_text, value_type
-from synod.filestore.errors import ContentError, warn_about
-
-Categories = Callable[[str], tuple[Any, ...]]
-"""Returns the `category_order` of a column."""
+from synod.filestore.errors import ContentError, Undecidable, warn_about
 
 _ORDERINGS: Final = {"<", "<=", ">", ">="}
 
@@ -31,22 +30,49 @@ class Condition:
 
     expression: Any
     columns: set[str]
-    date_terms: tuple[DateTerm, ...] = ()
-    """Where it compares text with text that spells a date."""
 
 
-def parse_filters(filters: Any, schema: Any, categories: Categories) -> list[Condition]:
+class FilterColumns:
+    """The columns that a filter can name. Where a term's meaning depends on a column's cells, they are read once."""
+
+    def __init__(
+        self,
+        schema: Any,
+        column_type: Callable[[str], ColumnType],
+        categories: Callable[[str], tuple[Any, ...]],
+        cells: Callable[[str], Iterable[Any]],
+    ) -> None:
+        self.schema, self.column_type, self.categories, self._cells = schema, column_type, categories, cells
+        self._texts: dict[str, TextColumn] = {}
+
+    def text(self, field: Any) -> TextColumn | None:
+        """Return a column of text whose type is not declared, or None for any other."""
+        if not is_text(value_type(field.type)) or is_ordered(field.type):
+            return None
+        if (column := self.column_type(field.name)).is_declared:
+            return None
+        return self._texts.setdefault(field.name, TextColumn(column, functools.partial(self._cells, field.name)))
+
+    def require_century(self, field: Any) -> None:
+        """Raise `Undecidable` if ``%y`` has placed a column's dates in a century that may be wrong."""
+        column = self.column_type(field.name) if pa.types.is_temporal(field.type) else ColumnType("")
+        if "%y" in column.notation and column.century is None:
+            for year in filter(None, map(find_doubtful_year, self._cells(field.name))):
+                raise Undecidable(describe_doubtful_year(field.name, year))
+
+
+def parse_filters(filters: Any, columns: FilterColumns) -> list[Condition]:
     """Return the conjuncts of a filter, so that each can be pushed down separately. Raises `ContentError`."""
     if filters is None:
         return []
     if isinstance(filters, pc.Expression):
         if re.search(r"[=<>] null(\[[^ ]*\])?\)", str(filters)):
             warn_about(f"the filter {filters}", "a comparison with None matches no row: use is_null() or is_valid()")
-        return [Condition(filters, referenced_columns(filters, schema))]
+        return [Condition(filters, referenced_columns(filters, columns.schema))]
     try:
         alternatives = _alternatives(filters)
         conjuncts = [[[term]] for term in alternatives[0]] if len(alternatives) == 1 else [alternatives]
-        return [_condition(each, schema, categories) for each in conjuncts]
+        return [_condition(each, columns) for each in conjuncts]
     except ContentError:
         raise
     except (ValueError, TypeError, OverflowError, pa.ArrowException) as error:
@@ -84,52 +110,67 @@ def _terms(group: Any) -> list[Any]:
     return list(group)
 
 
-def _condition(alternatives: list[list[Any]], schema: Any, categories: Categories) -> Condition:
+def _condition(alternatives: list[list[Any]], columns: FilterColumns) -> Condition:
     conjunctions = (
-        functools.reduce(operator.and_, (_comparison(term, schema, categories) for term in terms))
-        for terms in alternatives
+        functools.reduce(operator.and_, (_comparison(term, columns) for term in terms)) for terms in alternatives
     )
     expression = functools.reduce(operator.or_, conjunctions)
-    texts = {field.name for field in schema if is_text(value_type(field.type)) and not is_ordered(field.type)}
-    dates = (each for terms in alternatives for term in terms if str(term[0]) in texts for each in date_terms(*term))
-    return Condition(expression, referenced_columns(expression, schema), tuple(dates))
+    return Condition(expression, referenced_columns(expression, columns.schema))
 
 
-def _comparison(term: Any, schema: Any, categories: Categories) -> Any:
+def _comparison(term: Any, columns: FilterColumns) -> Any:
     """Convert one term. In Arrow nothing equals a missing value, so a comparison with one becomes a test for it."""
     name, relation, value = term
     # A nested field is left to Arrow, and an unknown column is reported when the expression is validated.
-    field = schema.field(name) if name in schema.names else pa.field(str(name), pa.null())
+    field = columns.schema.field(name) if name in columns.schema.names else pa.field(str(name), pa.null())
+    text = columns.text(field)
     if relation in {"in", "not in"}:
-        is_in = _membership(name, value, field)
+        columns.require_century(field)
+        is_in = _membership(name, value, field, text)
         return is_in if relation == "in" else ~is_in
     if relation not in RELATIONS:
         raise ValueError(f"{relation!r} is none of the operators {', '.join(RELATIONS)}, in and not in")
     if _is_missing(value):
         is_null = column_of(name, field).is_null(nan_is_null=True)
-        if relation not in _ORDERINGS:
-            return ~is_null if relation == "!=" else is_null
-        warn_about(f"the filter on {name!r}", f"no value is less or greater than {value}: use == or !=")
-        return is_null & ~is_null
+        if relation in _ORDERINGS:
+            warn_about(f"the filter on {name!r}", f"no value is less or greater than {value}: use == or !=")
+            return is_null & ~is_null
+        is_null = is_null if text is None else text.is_null()
+        return ~is_null if relation == "!=" else is_null
+    columns.require_century(field)
     if relation in _ORDERINGS and is_ordered(field.type) and not isinstance(value, pc.Expression | pa.Scalar):
-        order = categories(name)
+        order = columns.categories(name)
         if value in order:
             bound = order.index(value)
             chosen = [each for rank, each in enumerate(order) if RELATIONS[relation](rank, bound)]
             return pc.field(name).isin(pa.array(chosen, field.type.value_type))
-        warn_about(f"the filter on {name!r}", describe_unordered(value, order))
+        if not order or is_text(field.type.value_type) or list(order) != sorted(order):
+            raise Undecidable(describe_unordered(columns.column_type(name), value, order))
+    if text is not None and isinstance(bound := _as_python(value), str):
+        return text.compare(relation, bound)
     return compare(name, relation, value, field)
 
 
-def _membership(name: Any, values: Any, field: Any) -> Any:
+def _as_python(value: Any) -> Any:
+    return value.as_py() if isinstance(value, pa.Scalar) else value
+
+
+def _membership(name: Any, values: Any, field: Any, text: TextColumn | None) -> Any:
     if isinstance(values, str | bytes):
         raise ValueError(f"in and not in need a list, and {values!r} is a single value: write [{values!r}]")
+    has_missing = isinstance(values, list | tuple | set) and any(map(_is_missing, values))
+    if has_missing:
+        values = [each for each in values if not _is_missing(each)]
+    elif isinstance(values, Iterator):  # they are read more than once
+        values = list(values)
     column = column_of(name, field)
-    if not isinstance(values, list | tuple | set) or not any(map(_is_missing, values)):
-        return column.isin(read_members(values, field))
-    present = [each for each in values if not _is_missing(each)]
-    is_null = column.is_null(nan_is_null=True)
-    return is_null | column.isin(read_members(present, field)) if present else is_null
+    is_in = None if text is None else text.membership(values)
+    if is_in is None and (not has_missing or values):
+        is_in = column.isin(read_members(values, field))
+    if not has_missing:
+        return is_in
+    is_null = column.is_null(nan_is_null=True) if text is None else text.is_null(values)
+    return is_null if is_in is None else is_null | is_in
 
 
 def _is_missing(value: Any) -> bool:

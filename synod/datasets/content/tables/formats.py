@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bz2
+import codecs
 import gzip
 import io
 import lzma
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from typing import IO, Any, Final
 
 from replica.extras import extra
+from replica.files.textfiles import split_bom
 from synod.filestore.errors import ContentError, NotATable
 
 SUFFIXES: Final = {
@@ -40,10 +42,22 @@ _CODECS: Final = {
     "lz4": re.compile(rb"\x04\x22\x4d\x18"),
 }
 
+_HEAD_BYTES: Final = 1 << 16
+
 Meter = Callable[[int], None]
 """Receives the sizes that stored bytes decode to, and raises to stop the read."""
 
 _CORRUPTION_ERRORS: Final = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
+
+
+class WrongEncoding(NotATable):
+    """A file's bytes are not text in the encoding that it is read with."""
+
+
+def _quote_bytes(error: UnicodeError) -> str:
+    if not isinstance(error, UnicodeDecodeError):
+        return ""
+    return f", because of the bytes {error.object[max(error.start - 10, 0) : error.end + 10]!r}"
 
 
 def suffix_of(name: str) -> str:
@@ -108,6 +122,44 @@ class TableFile:
                 if isinstance(error, ContentError):
                     raise
                 raise NotATable(f"{self.name} cannot be read: {error}") from None
+
+    def find_encoding(self, declared: str | None) -> str:
+        """Return the codec that reads the file's text without its byte-order mark; see `split_bom`.
+
+        Raises:
+            NotATable: the file has zero bytes, and nothing says that they belong to its characters.
+        """
+        with self.open() as stream:
+            head = stream.read(_HEAD_BYTES)
+        mark, encoding = split_bom(head, declared)
+        if b"\0" in head and not mark and declared is None:
+            raise NotATable(
+                f"{self.name}: has zero bytes, so it is not UTF-8 text. If it is UTF-16 without a byte-order mark, set "
+                "the option encoding, as in --encoding utf-16-le"
+            )
+        name = codecs.lookup(encoding[: len("utf-16")] if mark else encoding).name
+        return "utf-8-sig" if name == "utf-8" else name
+
+    @contextmanager
+    def open_text(self, encoding: str) -> Iterator[io.TextIOWrapper]:
+        """Open the text in an encoding of `find_encoding`, with its own line ends.
+
+        Raises:
+            NotATable: the bytes are in another encoding; also from reads inside the block.
+        """
+        with self.open() as stream:
+            text = io.TextIOWrapper(stream, encoding, newline="")
+            try:
+                yield text
+            except UnicodeError as error:
+                raise WrongEncoding(
+                    f"{self.name}: is not {encoding.removesuffix('-sig').upper()} text{_quote_bytes(error)}. Set the "
+                    "option encoding to the one that it was saved in, as in --encoding windows-1252 for Excel in "
+                    "Western Europe and the Americas, or save it as UTF-8"
+                ) from None
+            finally:
+                if not stream.closed:
+                    text.detach()
 
     def _decompress(self, raw: Any, stack: ExitStack) -> Any:
         head = raw.read(10)

@@ -12,23 +12,24 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from synod.datasets.content.connectors.excel import Excel
-from synod.datasets.content.connectors.parsed_types import DECIMAL_MARKS
+from synod.datasets.content.connectors.missing_cells import MissingCells
 from synod.datasets.content.connectors.registry import FileWarn, connector_class
 from synod.datasets.content.connectors.schemas import conform, make_batch, without_views
-from synod.datasets.content.connectors.type_inference import COMMA
 from synod.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
 from synod.datasets.content.layouts.partitions import partition_values
-from synod.datasets.content.manifest import CORRECTED_LAYOUT, PATH, Manifest
+from synod.datasets.content.manifest import CORRECTED_LAYOUT, DECIDED_LAYOUT, PATH, Manifest
+from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.tables.column_types import ColumnType, column_type, inferred_types
 from synod.datasets.content.tables.declared_types import (
     DeclarationCheck,
     arrow_type,
     convert,
     describe_correction,
     describe_misreading,
+    options_for,
 )
 from synod.datasets.content.tables.filters import Condition, filter_batch, has_position
 from synod.datasets.content.tables.formats import Meter, TableFile
-from synod.datasets.content.tables.type_advice import text_column_warnings
 from synod.datasets.content.tables.values import category_order
 from synod.filestore.errors import NotATable, warn_about
 from synod.filestore.files import File
@@ -56,8 +57,12 @@ class Table:
         self._members, self._expect = members, expect
         self._files = [TableFile(file.name, functools.partial(open_file, file), meter=meter) for file in members]
         self._connector = connector_class(manifest.format)(self._files, manifest.form)
-        self._manifest, self._types = manifest, manifest.options.types
-        stored = self._connector.schema
+        self._manifest, self._options = manifest, options_for(manifest.format, manifest.options)
+        self._types = ({} if layout is None else layout.date_formats) | manifest.options.types
+        # In earlier layouts, only the connectors of CSV and Excel apply the option, and only to a cell's text.
+        self._missing = MissingCells(manifest.options if manifest.layout >= DECIDED_LAYOUT else ReadOptions())
+        self.stored_schema = stored = self._connector.schema
+        """The columns of the files, before they get their declared types."""
         partitions = {} if layout is None else layout.partitions
         self._shadowed = [name for name in partitions if name in stored.names]
         self._labels = ClassLabels({} if layout is None else layout.classes)
@@ -67,6 +72,8 @@ class Table:
             partitions = partitions | LABEL_TYPES
         self._partitions = {name: kind for name, kind in partitions.items() if name not in stored.names}
         fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
+        if self._missing:
+            fields = [field.with_nullable(True) for field in fields]
         self.schema = pa.schema(
             [
                 field.with_type(arrow_type(self._types[field.name]))
@@ -92,16 +99,13 @@ class Table:
             self._orders[name] = category_order(batch.column(0) for batch in self.batches([name]))
         return self._orders[name]
 
-    def notation(self, name: str) -> str:
-        """Return the parsed type that describes a column's text, such as ``%d.%m.%Y``; empty if there is none."""
-        kind = self._types.get(name, "")
-        if kind in DECIMAL_MARKS or "%" in kind:
-            return kind
-        return "number_comma" if self._inferred_kinds.get(name) == COMMA else ""
+    def column_type(self, name: str) -> ColumnType:
+        """Return what is known about a column besides its Arrow type."""
+        return column_type(name, self._manifest.options, self._manifest.format, self._inferred_kinds.get(name, ""))
 
     @functools.cached_property
     def _inferred_kinds(self) -> dict[str, str]:
-        return dict(self._manifest.form.get("columns", ()))
+        return inferred_types(self._manifest)
 
     def check(self, warn: FileWarn) -> int:
         """Verify declared types and partition values, and return the layout that readers need. Raises `NotATable`."""
@@ -116,16 +120,16 @@ class Table:
                 for name in self._shadowed:
                     if not _all_equal(batch.column(name), partition_values(file.name).get(name)):
                         warn("", f"the column {name!r} differs from the directory names, and was read from the files")
-        return CORRECTED_LAYOUT if has_corrections else self._manifest.layout
+        return max(self._manifest.layout, CORRECTED_LAYOUT if has_corrections else 0)
 
     def _check_declarations(self, warn: FileWarn) -> bool:
         """Return True if a column has `DeclarationCheck.has_corrections`."""
         options, file_format = self._manifest.options, self._manifest.format
-        checks = {n: DeclarationCheck(n, options, file_format) for n in self._types if n not in self._native}
+        checks = {n: DeclarationCheck(n, options, file_format) for n in options.types if n not in self._native}
         for index in range(len(self._files)):
             with self._reading(index):
                 for name, cells in self._stored_cells(index, list(checks)):
-                    checks[name].observe(cells)
+                    checks[name].observe(self._missing.clear(cells))
         for check in checks.values():
             for message in check.warnings():
                 warn("", message)
@@ -143,14 +147,6 @@ class Table:
         if name not in self.read_warnings:
             self.read_warnings[name] = message
             warn_about(self._label or self._files[0].name, message)
-
-    def text_warnings(self) -> list[str]:
-        """Describe the columns that were inferred as text, but look like numbers or times."""
-        manifest = self._manifest
-        names = [f.name for f in self._connector.schema if f.type == pa.string() and f.name not in self._types]
-        if not names or manifest.format not in {"csv", "excel", "json"} or manifest.form.get("text"):
-            return []
-        return list(text_column_warnings(self.batches(names), names, manifest.options, manifest.format))
 
     def batches(
         self, columns: list[str], conditions: Sequence[Condition] = (), members: Sequence[int] | None = None
@@ -189,7 +185,7 @@ class Table:
 
     def _can_push_down(self, condition: Condition) -> bool:
         """Return True if the connector may apply a condition. In a file, a position may mean another column."""
-        return condition.columns <= self._native and not has_position(condition.expression)
+        return not self._missing and condition.columns <= self._native and not has_position(condition.expression)
 
     def _read_file(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """Yield a file's batches. If Arrow fails, find out whether the file or the condition is at fault."""
@@ -216,17 +212,20 @@ class Table:
             yield pa.array([self._partition_scalars(index)[name] for index in chosen])
 
     def _convert_declared(self, batch: Any) -> Any:
-        """Convert the declared columns that the connector has read as another type."""
-        for name in self._types:
-            index = batch.schema.get_field_index(name)
-            if index >= 0 and name not in self._native:
+        """Apply the option ``missing``, and convert the columns that the connector has read as another type."""
+        for index, name in enumerate(batch.schema.names):
+            if name in self._types and name not in self._native:
                 batch = batch.set_column(index, name, self._convert(name, batch.column(index)))
+            elif self._missing and name in self.schema.names:
+                cells = batch.column(index).cast(self.schema.field(name).type)
+                batch = batch.set_column(index, name, self._missing.clear(cells))
         return batch
 
     def _convert(self, name: str, cells: Any) -> Any:
         if (kind := self._types.get(name)) is None:
             return cells.cast(self.schema.field(name).type)
-        values = convert(name, cells, kind)
+        cells = self._missing.clear(cells)
+        values = self._missing.clear(convert(name, cells, kind, self._options))
         if self._is_checked or name in self.read_warnings:
             return values
         # An earlier release may have published cells that `check` would mark or refuse. They stay readable.

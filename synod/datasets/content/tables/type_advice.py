@@ -1,13 +1,14 @@
-"""The warning for a column that stays text, although nearly all of its cells look like numbers or times.
+"""Examines the columns that a connector left as text, although nearly all of their cells look like numbers or times.
 
-A type is advised only after it has converted every such cell. If two types do so with different results, as for 1,200
-or 1/2/2024, the warning offers both.
+A column of dates is converted if only one reading fits all of its cells. Any other gets a warning. A type is advised
+only after it has converted every such cell. If two types do so with different results, as for 1,200 or 1/2/2024, the
+warning offers both.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -20,8 +21,17 @@ from synod.datasets.content.connectors.parsed_types import (
     parse_column,
     plain_numbers,
 )
-from synod.datasets.content.connectors.type_inference import COMMA, PATTERNS, TYPES, convert_column, fit_doubles
+from synod.datasets.content.connectors.type_inference import (
+    COMMA,
+    PATTERNS,
+    TYPES,
+    convert_column,
+    describe_changed_type,
+    fit_doubles,
+    names_codes,
+)
 from synod.datasets.content.options import ReadOptions, is_parsed_type
+from synod.filestore.errors import NotATable
 
 SHARE_MIN: Final = 0.9
 """The share of a column's cells, without the missing ones, that must look like numbers or times."""
@@ -32,7 +42,7 @@ STRAYS_MAX: Final = 5
 CELL_CHARACTERS_MAX: Final = 60
 
 _NUMBER: Final = "|".join(NUMBER_PATTERNS.values())
-_TIME: Final = (
+TIME_PATTERN: Final = (
     r"^\s*(\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\d\d?/\d\d?/\d\d"
     r"|\d\d?[- ][A-Za-z]{3}[- ]\d{4}|[A-Za-z]{3} \d\d?, \d{4})"
     r"([ T]\d\d?:\d\d[\d:.]*( [AP]M| UTC|Z| ?[-+][\d:]+)?)?\s*$"
@@ -46,6 +56,7 @@ _DATE_FORMATS: Final = (
 _CLOCK_FORMATS: Final = ("", " %H:%M", " %H:%M:%S", " %I:%M %p", " %I:%M:%S %p")
 _NUMBER_TYPES: Final = ("int64", "double", *NUMBER_PATTERNS)
 _TIME_TYPES: Final = ("date32", "timestamp", "timestamptz", *(d + c for d in _DATE_FORMATS for c in _CLOCK_FORMATS))
+_OTHER_FORMATS: Final = ("%d.%m.%y", "%d-%b-%y", *(each.strip() for each in _CLOCK_FORMATS[1:]))
 _WITH_THOUSANDS: Final = {".": r"^-?(0|[1-9]\d{0,2}(\.\d{3})*)(,\d+)?$", ",": r"^-?(0|[1-9]\d{0,2}(,\d{3})*)(\.\d+)?$"}
 """The numbers that inference reads, by the value of the option ``thousands``."""
 _ORDINARY: Final = (
@@ -60,11 +71,15 @@ _ORDINARY: Final = (
 with too many digits, with a trailing zero, with a point, or else any."""
 
 
-def text_column_warnings(
+def examine_text(
     batches: Iterable[Any], names: Sequence[str], options: ReadOptions, file_format: str
-) -> Iterator[str]:
-    """Yield the warnings about these text columns of a table."""
-    columns = [_TextColumn(name, options, file_format) for name in names]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the formats of the text columns that hold dates, and the warnings about the others.
+
+    Raises:
+        NotATable: a column cannot keep its earlier format.
+    """
+    columns = [_TextColumn(name, options, file_format) for name in names if options.earlier_types.get(name) != "string"]
     for batch in batches:
         for part in (batch[:SAMPLE_CELLS], batch[SAMPLE_CELLS:]):
             for column in columns:
@@ -72,7 +87,23 @@ def text_column_warnings(
             columns = [column for column in columns if not column.is_ordinary_text]
         if not columns:
             break
-    yield from (column.warning() for column in columns if column.looks_typed)
+    formats = {column.name: found for column in columns if (found := column.date_format)}
+    return formats, [column.warning() for column in columns if column.looks_typed and column.name not in formats]
+
+
+def date_readings(text: str) -> set[Any]:
+    """Return the times that one text can mean. A year of two digits has no reading."""
+    kinds = (kind for kind in _TIME_TYPES if "%Y" in kind)
+    return {values[0].as_py() for kind in kinds if (values := _convert(pa.array([text]), kind)) is not None} - {None}
+
+
+def fitting_types(text: str) -> list[str]:
+    """Return a type for each reading of one cell, as advice."""
+    kinds: dict[Any, str] = {}
+    for kind in (*NUMBER_PATTERNS, *_TIME_TYPES, *_OTHER_FORMATS):
+        if (values := _convert(pa.array([text]), kind)) is not None and values[0].is_valid:
+            kinds.setdefault(str(values[0]), "date" if kind == "date32" else kind)
+    return list(kinds.values())
 
 
 def stays_text(name: str) -> str:
@@ -80,11 +111,17 @@ def stays_text(name: str) -> str:
     return f"the column {name!r} stays text"
 
 
+def is_about_text(warning: str) -> bool:
+    """Return True for the warning that a column stays text."""
+    return warning.startswith("the column ") and " stays text, because " in warning
+
+
 class _TextColumn:
     """What the cells of one column look like, and the types that convert them."""
 
     def __init__(self, name: str, options: ReadOptions, file_format: str) -> None:
         self.name, self._is_json = name, file_format == "json"
+        self._earlier = options.earlier_types.get(name, "")
         self._kinds = [*_NUMBER_TYPES, *_TIME_TYPES]
         if options.decimal == "," or options.thousands == ".":  # they change what this type reads
             self._kinds.remove("double")
@@ -106,10 +143,24 @@ class _TextColumn:
         return self._has_codes or (self._cells >= SAMPLE_CELLS and 2 * self._typed < self._cells)
 
     @property
+    def date_format(self) -> str:
+        """The format that gives every cell its only reading, or else the earlier one. Empty if there is none."""
+        if self._earlier:
+            return self._earlier if "%" in self._earlier else ""
+        is_certain = self._typed and not self._strays and self._ambiguous is None and not names_codes(self.name)
+        return self._kinds[0] if is_certain and self._kinds and "%Y" in self._kinds[0] else ""
+
+    @property
     def looks_typed(self) -> bool:
         return self._typed >= SHARE_MIN * self._cells and 2 * self._addresses < self._typed
 
     def observe(self, cells: Any) -> None:
+        if "%" in self._earlier:
+            try:
+                parse_column(cells, self._earlier)
+            except pa.ArrowInvalid as error:
+                raise NotATable(describe_changed_type(self.name, self._earlier, str(error))) from None
+            return
         present = cells.filter(pc.invert(pc.is_in(pc.utf8_trim_whitespace(cells), NULL_VALUES)))
         # Only the parsed types read a placeholder as null if it is in JSON, or has spaces around it.
         nulls = cells.null_count if self._is_json else pc.is_in(cells, NULL_VALUES).true_count
@@ -122,7 +173,7 @@ class _TextColumn:
         if not len(present):
             return
         is_number = pc.match_substring_regex(normalize_numbers(present), _NUMBER)
-        is_typed = pc.or_(is_number, pc.match_substring_regex(present, _TIME))
+        is_typed = pc.or_(is_number, pc.match_substring_regex(present, TIME_PATTERN))
         typed = present.filter(is_typed)
         self._cells, self._typed = self._cells + len(present), self._typed + len(typed)
         if len(self._strays) <= STRAYS_MAX:

@@ -14,6 +14,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from synod.datasets.content.tables.column_types import ColumnType
+
 
 def value_type(kind: Any) -> Any:
     """Return the type of a column's values, which for categories is that of their dictionary."""
@@ -84,9 +86,9 @@ def category_order(chunks: Iterable[Any]) -> tuple[Any, ...]:
     return order if neighbours.issuperset(pairwise(order)) else ()
 
 
-def describe_unordered(bound: Any, order: tuple[Any, ...]) -> str:
-    """Return the warning for a bound that has no place in a `category_order`."""
+def describe_unordered(column: ColumnType, bound: Any, order: tuple[Any, ...]) -> str:
+    """Return the error for a bound that has no place in a `category_order`."""
     cause = f"{bound!r} is none of the ordered categories {list(order)!r:.200}"
     if not order:
         cause = "the files do not agree on one order of the categories"
-    return f"{cause}, so their order is ignored, and text is compared alphabetically"
+    return f"in the column {column.name!r}, {cause}. To compare the text alphabetically, pass {column.flag('string')}"

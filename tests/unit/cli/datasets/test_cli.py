@@ -63,14 +63,13 @@ def test_an_unknown_output_suffix_is_rejected_before_reading(run):
 def test_a_guess_gives_a_warning_unless_flags_are_set(run, tmp_path):
     path = tmp_path / "t.csv"
     path.write_bytes("1.200;José\n950;Zoë\n".encode("cp1252"))
-    said = run("publish", "t", path)
-    assert said.count("Warning: t: t.csv:") == 2
+    assert run("publish", "t", path, "--encoding", "cp1252").count("Warning: t: t.csv:") == 1
     flags = ["--names", "n,name", "--encoding", "cp1252"]
     assert (
         run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float", "--no-copy") == "published t@1.1.0\n"
     )
     assert run("read", "t", "--limit", 1).split() == ["n", "name", "1200.0", "José"]
-    assert "windows-1252" in run("check", path)
+    assert "--encoding windows-1252" in run("check", path, status=2)
     assert "Warning" not in run("check", path, *flags)
     assert "money" in run("publish", "t", path, "--type", "n=money", status=2)
 

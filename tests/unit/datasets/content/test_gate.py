@@ -6,7 +6,6 @@ import re
 import pandas as pd
 import pytest
 
-from synod.datasets.content import DataWarning
 from synod.datasets.detection import Detector, detect, read_table
 from synod.datasets.detection.gate import check_constraints
 from synod.datasets.detection.notation import Notation
@@ -63,44 +62,44 @@ def test_a_gate_parses_no_cell_of_a_typed_column(table, monkeypatch):
     parsed, original = set(), Notation.match_number
     monkeypatch.setattr(Notation, "match_number", lambda self, value: parsed.add(value) or original(self, value))
     assert check_constraints(data, RULES.splitlines()) == (1000, ())
-    assert set(map(float, parsed)) == {0, 120}
+    assert not parsed
 
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    ("cells", "kind", "rule", "rows", "warning"),
+    ("cells", "kind", "rule", "rows"),
     [
-        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'03/01/2024')", (0,), ""),
-        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'2024-02')", (0,), ""),
-        (["1.200", "950"], "number_comma", "GT(t1.the x,'1000')", (0,), ""),
-        (["1.300", "950"], "number_comma", "GT(t1.the x,'1.250')", (0,), "is read as 1250"),
-        (["$5", "(5)"], "number", "LT(t1.the x,'0')", (1,), ""),
-        (["$5", "$6"], "number", "EQ(t1.the x,'$5')", (0,), ""),
-        (["1", "NA", ""], "int", "EQ(t1.the x,'')", (1, 2), ""),
-        (["1", "NA", ""], "int", "EQ(t1.the x,'NA')", (1,), ""),
-        (["DE", "NA", ""], "string", "EQ(t1.the x,'')", (2,), ""),
-        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'1.5')", (0,), "By value, 2 rows (1, 2)"),
-        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'2')", (2,), ""),
+        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'03/01/2024')", (0,)),
+        (["01/02/2024", "02/01/2024"], "%d/%m/%Y", "GT(t1.the x,'2024-02')", (0,)),
+        (["1.200", "950"], "number_comma", "GT(t1.the x,'1000')", (0,)),
+        (["1.300", "950"], "number_comma", "GT(t1.the x,'1.250')", ()),
+        (["$5", "(5)"], "number", "LT(t1.the x,'0')", (1,)),
+        (["$5", "$6"], "number", "EQ(t1.the x,'$5')", (0,)),
+        (["1", "NA", ""], "int", "EQ(t1.the x,'')", (1, 2)),
+        (["1", "NA", ""], "int", "EQ(t1.the x,'NA')", (1, 2)),
+        (["DE", "NA", ""], "string", "EQ(t1.the x,'')", (2,)),
+        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'1.5')", (0, 1)),
+        (["1.5", "1.50", "2"], "number", "EQ(t1.the x,'2')", (2,)),
     ],
 )
-def test_the_gate_and_the_detector_agree(table, tmp_path, caplog, *, cells, kind, rule, rows, warning):
+def test_the_gate_and_the_detector_agree(table, tmp_path, caplog, *, cells, kind, rule, rows):
     options, rules = {"types": {"the x": kind}}, [f"t1&{rule}"]
     data = table("t.csv", encode(cells), **options)
     results = [detect(each, None, rules) for each in (read_table(data), read_table(tmp_path / "t.csv", options))]
     assert [each.violations[0].rows for each in (*results, check_constraints(data, rules))] == [rows] * 3
-    assert [warning in each for each in caplog.messages] == [True] * 3 * bool(warning)
+    assert not caplog.messages
 
 
 @pytest.mark.heavy
-def test_frames_and_files_keep_narrow_floats_and_ordered_categories(table, tmp_path, caplog):
+def test_frames_and_files_keep_narrow_floats_and_ordered_categories(table, tmp_path):
     levels = ["low", "medium", "high"]
     frame = pd.DataFrame(
         {"a": pd.Series([0.1, 0.3, 0.7], dtype="float32"), "b": pd.Categorical(levels, levels, ordered=True)}
     )
     for source in (frame, table("t.parquet", frame.to_parquet()), read_table(tmp_path / "t.parquet")):
         found = detect(source, None, ["t1&GT(t1.a,'0.3')", "t1&GT(t1.b,'medium')", "t1&GT(t1.b,'m')"])
-        assert [each.rows for each in found.violations] == [(2,), (2,), (1,)]
-    assert ["'m' is none of the ordered categories" in each for each in caplog.messages] == [True] * 3
+        assert [each.rows for each in found.violations] == [(2,), (2,), ()]
+        assert "'m' is none of the ordered categories" in found.violations[2].reason
 
 
 @pytest.mark.parametrize(
@@ -116,12 +115,6 @@ def test_a_file_has_the_declared_values_of_its_version(table, tmp_path, *, name,
     data = table(name, frame.to_csv(index=False) if name == "t.csv" else frame.to_parquet(), **options)
     for source in (data, str(tmp_path / name)):
         assert [each.rows for each in check_constraints(source, [f"t1&{rule}"], options).violations] == [(0,)]
-
-
-def test_a_file_that_does_not_fit_its_declared_type_warns(tmp_path):
-    (path := tmp_path / "t.csv").write_text("n,the x\n1,01/02/2024\n2,02/13/2024\n")
-    with pytest.warns(DataWarning, match=r"'the x'.*02/13/2024.*declared type is ignored"):
-        read_table(path, {"types": {"the x": "%d/%m/%Y"}})
 
 
 @pytest.mark.parametrize(("predicate", "rows"), [("EQ", (1, 2)), ("IQ", (0,))])
@@ -145,17 +138,26 @@ def test_nan_finds_the_missing_floats_of_a_file_and_of_its_version(directory, pr
         ("parquet", [1.0], 1.5, "int"),
     ],
 )
-def test_a_gate_enforces_declared_types_as_publishing_does(run, tmp_path, *, suffix, good, bad, kind):
+def test_a_cell_that_misses_its_declared_type_is_a_violation(run, tmp_path, *, suffix, good, bad, kind):
     (rules := tmp_path / "rules.txt").write_text("t1&t2&EQ(t1.the x,t2.the x)&IQ(t1.the x,t2.the x)\n")
     path, declaration = tmp_path / f"t.{suffix}", ("--type", f"the x={kind}")
     check = ("check", path, "--constraints", rules, "--constraints-only")
-    for cells, status in ((good, 0), ([*good, bad], 1)):
+    for cells, status in ((good, 0), ([*good, bad], 7)):
         content = pd.DataFrame({"the x": cells}).to_parquet() if suffix == "parquet" else encode(cells, suffix)
         path.write_bytes(content.encode() if isinstance(content, str) else content)
-        run("publish", "t", path, "--copy", *declaration, status=status)
-        output = run(*check, *declaration, "--fail-on-violation", status=status)
-        assert ("No constraint was checked" in output) == bool(status)
-        assert "option missing" not in output  # check has no such flag
-    run(*check, *declaration, "--no-fail-on-violation")  # without the gate, such a cell is an error to find
-    assert "No constraint was checked" in run(*check[:-1], *declaration, "--fail-on-violation", status=1)
-    assert "names the column 'y'" in run(*check, "--type", "y=int", "--fail-on-violation", status=1)
+        run("publish", "t", path, "--copy", *declaration, status=min(status, 1))
+        run("publish", "t", path, "--copy")
+        for command in (check, ("check", "t@latest", *check[2:])):
+            assert (f"is violated by 1 row ({len(cells)})" in run(*command, *declaration, status=status)) == bool(
+                status
+            )
+    assert f"is violated by 1 row ({len(cells)})" in run(*check[:-1], *declaration, status=7)
+    assert "names the column 'y'" in run(*check, "--type", "y=int", status=2)
+
+
+def test_the_other_cells_of_a_dirty_column_are_compared(tmp_path):
+    (path := tmp_path / "t.csv").write_text("n,day\n1,2024-02-28\n2,2024-02-30\n3,soon\n4,2025-01-01\n5,\n")
+    rules = ["t1&GT(t1.day,'2024-12-31')", "t1&EQ(t1.day,'')"]
+    assert "--type day=" in check_constraints(str(path), rules).violations[0].reason
+    found = check_constraints(str(path), rules, {"types": {"day": "date"}}).violations
+    assert [each.rows for each in found] == [(1, 2), (3,), (4,)]

@@ -36,7 +36,7 @@ def test_tables_of_every_layout_are_read(md, tmp_path, sample):
         draft = md.draft(
             "dataset", "old", uri=path.as_uri(), digest=each["digest"], properties={MANIFEST: each["manifest"]}
         )
-        assert md.open(draft).to_arrow().to_pylist() == stored["rows"]
+        assert json.loads(json.dumps(md.open(draft).to_arrow().to_pylist(), default=str)) == stored["rows"]
 
 
 def test_a_later_layout_is_refused():

@@ -172,7 +172,7 @@ def test_a_new_value_is_spelt_as_its_column_unless_a_label_gives_it(cells, canon
 
 
 def test_the_data_of_a_version_has_its_decimal_mark(table):
-    data = table("t.csv", "town;a\nAu;1,200\nEgg;3,500\nUlm;unknown\n", decimal=",")
+    data = table("t.csv", "town;a\nAu;1,200\nEgg;3,500\nUlm;unknown\n", decimal=",", missing=["unknown"])
     assert [each.rows for each in detect(data, constraints=["t1&GT(t1.a,'2')"]).violations] == [(1,)]
 
 

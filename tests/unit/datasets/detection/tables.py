@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 
 from synod.datasets.detection import Labels, Table
+from synod.datasets.detection.checker import ConstraintChecker
+from synod.datasets.detection.decided_values import decided_values
 from synod.datasets.detection.evaluation import labels_of
 
 CITIES = {
@@ -52,3 +54,8 @@ def with_errors(clean: dict[str, list[str]], every: int = 23) -> dict[str, list[
 def labelled(dirty: dict[str, list[str]], clean: dict[str, list[str]], rows: range) -> Labels:
     """Return labels for whole rows."""
     return labels_of(Table.of(dirty), list(clean.values()), rows)
+
+
+def find_violations(table, rules):
+    """Check parsed constraints on the detector's table, without training it."""
+    return ConstraintChecker(decided_values(table)).find_violations(rules)

@@ -7,9 +7,11 @@ from random import Random
 import numpy as np
 import pytest
 
-from synod.datasets.detection import Detector, Table, detect, read_table, violations
+from synod.datasets.detection import Table, checker, detect, read_table
 from synod.datasets.detection.constraints import measure, parse
 from synod.datasets.detection.context import Cells
+from synod.datasets.detection.lineage import annotation_properties
+from tests.unit.datasets.detection.tables import find_violations
 
 pytestmark = pytest.mark.heavy
 
@@ -25,12 +27,12 @@ CONSTRAINTS = {
 
 def find(rows, text):
     table = Table.of({name: list(map(operator.itemgetter(n), rows)) for n, name in enumerate("abc")})
-    return next(iter(violations.find_violations(table, parse([text], table.names)).values()), None)
+    return next(iter(find_violations(table, parse([text], table.names)).values()), None)
 
 
 @pytest.mark.parametrize("text", CONSTRAINTS)
 def test_the_reported_rows_conflict_and_the_others_are_consistent(text, monkeypatch):
-    monkeypatch.setattr(violations, "PAIRS_PER_CHUNK", 20)
+    monkeypatch.setattr(checker, "PAIRS_PER_CHUNK", 20)
     for seed in range(20):
         rng = Random(seed)
         rows = [[rng.choice([2, 3, 10, 11]) for _ in "abc"] for _ in range(rng.randint(1, 12))]
@@ -45,7 +47,7 @@ def test_a_dependency_blames_the_minority_and_ignores_missing_keys():
 
 
 def test_too_many_pairs_are_sampled_and_the_report_says_so(monkeypatch):
-    monkeypatch.setattr(violations, "PAIRS_MAX", 100)
+    monkeypatch.setattr(checker, "PAIRS_MAX", 100)
     assert "sample" in find([(n, n, 0) for n in range(30)], "t1&t2&GT(t1.a,t2.a)&LT(t1.b,t2.b)").summary()
 
 
@@ -85,9 +87,6 @@ def test_a_placeholder_among_words_is_a_value_in_a_dependency():
     [
         (["3,2", "45,5", "9"], "GT(t1.a,'10')", (1,)),
         (["3,2", "45,5", "9,6"], "GT(t1.a,'9,5')", (1, 2)),
-        (["1.594,22", "991,92", "2.034"], "GT(t1.a,'1000.5')", (0, 2)),
-        (["$1,200.00", "$30.00", "-$400.00"], "GT(t1.a,'100')", (0,)),
-        (["5%", "10%", "7,5 %"], "GT(t1.a,'7')", (1, 2)),
         (["01.02.2025", "28.01.2024", "02.01.2025"], "GT(t1.a,'2025-01-15')", (0,)),
         (["1/2/2024", "12/31/2024", "3/4/2024"], "GT(t1.a,'4/1/2024')", (1,)),
         (["1/2/2024", "31/12/2023", "3/1/2024"], "GT(t1.a,'2024-01-15')", (0,)),
@@ -98,52 +97,53 @@ def test_a_placeholder_among_words_is_a_value_in_a_dependency():
         (["2024-10-27 02:30:00+02:00", "2024-10-27 02:10:00+01:00"], "GT(t1.a,'2024-10-27T01:00Z')", (1,)),
         (["2024-03-31 00:00:00+01:00", "2024-03-31 00:30:00+01:00"], "GT(t1.a,'2024-03-31')", (1,)),
         (["2024/01/05", "2024/3/1"], "GT(t1.a,'2024-02-01')", (1,)),
-        (["\u22125", "7"], "LT(t1.a,'0')", (0,)),
         ([90.0, 9.0, None], "EQ(t1.a,'90')", (0,)),
         (["0,20", "2,00"], "IQ(t1.a,'0.2')", (1,)),
         ([True, False], "EQ(t1.a,'true')", (0,)),
         (["01067", "80331"], "EQ(t1.a,'1067')", ()),
         (["3.1", "3.10"], "EQ(t1.a,'3.1')", (0,)),
-        (["5", "6"], "EQ(t1.a,'$5')", ()),
         (["9007199254740993", "9007199254740992"], "EQ(t1.a,'9007199254740992')", (1,)),
     ],
 )
 def test_numbers_dates_and_truth_values_are_compared_by_value(cells, text, rows):
     table = Table.of({"a": cells})
     rules = parse([f"t1&{text}"], table.names)
-    assert tuple(row for each in violations.find_violations(table, rules).values() for row in each.rows) == rows
+    assert tuple(row for each in find_violations(table, rules).values() for row in each.rows) == rows
     features = measure(table, rules, Cells(0, np.arange(table.rows), table.columns[0].codes))
     assert tuple(np.flatnonzero(features[:, 0])) == rows
 
 
 @pytest.mark.parametrize(
-    ("cells", "warning"),
+    ("cells", "advice"),
     [
-        (["12 oz", "8 oz"], "'12 oz' is compared as text"),
-        (["1/2/2024", "3/4/2024"], "'1/2/2024' is ambiguous, and is read as 2024-01-02"),
-        (["1,200", "950"], "'1,200' is ambiguous, and is read as 1200"),
-        (["Jan 2024", "Feb 2024"], "'Jan 2024' is compared as text"),
-        (["EUR 5", "100"], "'EUR 5' is compared as text"),
-        (["A01", "A02"], None),
+        (["12 oz", "8 oz"], "--type a=string"),
+        (["9:30", "11:00"], "--type a=%H:%M"),
+        (["1/2/2024", "3/4/2024"], "--type a=%d/%m/%Y or --type a=%m/%d/%Y"),
+        (["02.11.24", "28.10.24"], "--type a=%d.%m.%y"),
+        (["1,200", "950"], "--type a=number or --type a=number_comma"),
+        (["Jan 2024", "Feb 2024"], "--type a=string"),
+        (["2024-01-02", "100"], "--type a=string"),
+        (["A01", "A02"], "--type a=string"),
+        (["2024-01-02T08:00Z", "2024-01-02T09:00"], "--type a=timestamptz"),
         (["2024-01-02", "NA"], None),
         (["1.5", "1.200"], None),
         (["Ann", "Bo"], None),
     ],
 )
-def test_an_order_that_rests_on_a_guess_is_reported(cells, warning, caplog):
-    Detector({"a": cells}, ["t1&t2&GT(t1.a,t2.a)"])
-    assert [warning in message for message in caplog.messages] == [True] * bool(warning)
+def test_an_order_that_would_rest_on_a_guess_is_undecided(cells, advice):
+    found = detect({"a": cells}, None, ["t1&t2&GT(t1.a,t2.a)&LT(t1.a,t2.a)"])
+    assert [advice in each.reason for each in found.violations] == [True] * bool(advice)
+    assert all("undecided" in each for each in annotation_properties(found, 5)["violations"])
 
 
 def test_each_column_has_its_own_notation():
-    assert find([(1.125, "3,2", 0), (2.375, "1,5", 0), (0.5, "4,4", 0)], "t1&GT(t1.a,t1.b)").rows == (1,)
+    assert find([(1.125, "3,20", 0), (2.375, "1,05", 0), (0.5, "4,40", 0)], "t1&GT(t1.a,t1.b)").rows == (1,)
     assert find([("13/02/2024", "02/14/2024", 0), ("04/03/2024", "03/02/2024", 0)], "t1&GT(t1.a,t1.b)").rows == (1,)
 
 
-@pytest.mark.parametrize(("cells", "warnings"), [(["3,2", "1,5"], 1), (["3.2", "1.5"], 0), (["3", "1"], 0)])
-def test_a_constant_whose_point_is_read_as_a_thousands_separator_is_reported(cells, warnings, caplog):
-    Detector({"a": cells}, ["t1&GT(t1.a,'1.250')"])
-    assert ["'1.250' is ambiguous, and is read as 1250" in each for each in caplog.messages] == [True] * warnings
+@pytest.mark.parametrize(("cells", "is_open"), [(["3,2", "1,5"], True), (["3.2", "1.5"], False), (["3", "2"], False)])
+def test_a_constant_whose_point_may_separate_thousands_is_undecided(cells, is_open):
+    assert find([(cell, 0, 0) for cell in cells], "t1&GT(t1.a,'1.250')").rows == (() if is_open else (0, 1))
 
 
 def test_the_declared_decimal_mark_decides_an_ambiguous_column(tmp_path):

@@ -29,9 +29,13 @@ SPELLINGS = {
     "zones": {"2024-01-02T10:00:00Z": time("2024-01-02T10:00Z"), "2024-01-02T10:00+02:00": time("2024-01-02T08:00Z")},
     "named zone": {"2024-01-02 10:00:00 UTC": time("2024-01-02T10:00Z")},
     "seven decimals": {"2024-01-02T10:00:00.1200000Z": time("2024-01-02T10:00:00.12Z")},
-    "padded placeholder": {"1200": 1200, " - ": None},
-    "day first": {"31.12.2024": dt.date(2024, 12, 31), "1.2.2024": dt.date(2024, 2, 1)},
+    "short year": {"12/31/24": dt.date(2024, 12, 31)},
+}
+DATES = {
+    "day first": {"31.12.2024": dt.date(2024, 12, 31), "1.2.2024": dt.date(2024, 2, 1), "NA": None},
     "month first": {"12/31/2024 1:05 PM": time("2024-12-31T13:05")},
+    "year first": {"2024-7-1": dt.date(2024, 7, 1), "2024-10-01": dt.date(2024, 10, 1)},
+    "named month": {"Jan 5, 2024": dt.date(2024, 1, 5)},
 }
 
 
@@ -51,6 +55,21 @@ def follow_advice(table, cells, suffix="csv"):
 @pytest.mark.parametrize("values", SPELLINGS.values(), ids=SPELLINGS)
 def test_the_advice_gives_the_values(table, values, suffix):
     assert follow_advice(table, values, suffix)[1] == [list(values.values())]
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl", "xlsx"])
+@pytest.mark.parametrize("values", DATES.values(), ids=DATES)
+def test_dates_with_one_reading_are_converted(table, values, suffix):
+    data = table(f"t.{suffix}", encode(values, suffix))
+    assert (data.to_arrow()["the x"].to_pylist(), data.manifest.layout) == (list(values.values()), 7)
+
+
+@pytest.mark.parametrize(("century", "years"), [(1930, [1963, 2024]), (1900, [1963, 1924]), (2000, [2063, 2024])])
+def test_a_year_that_may_lie_in_either_century_needs_the_option(table, century, years):
+    content, types = encode(["3/15/63", "2/29/24"]), {"the x": "%m/%d/%y"}
+    with pytest.raises(NotATable, match=r"1963 or 2063.*--century"):
+        table("t.csv", content, types=types)
+    assert [row["the x"].year for row in table("t.csv", content, types=types, century=century)] == years
 
 
 def test_both_readings_of_an_ambiguous_column_are_offered(table):

@@ -178,8 +178,6 @@ GUESSED = {
     "one column": ("t.csv", "name\nEk, Bo\nLund, Ada\n", [["name"], ["Ek, Bo"], ["Lund, Ada"]], {"header": True}),
     "title": ("t.csv", "People\nname,city\nAda,Wien\n", [["name", "city"], ["Ada", "Wien"]], {"skip_rows": 1}),
     "empty rows at the end": ("t.csv", "a,b\n1,2\n,\n", [[*"ab"], [1, 2]], {"empty_rows": "drop"}),
-    "windows": ("t.csv", "a,b\n1,é€\n".encode("cp1252"), [[*"ab"], [1, "é€"]], {"encoding": "cp1252"}),
-    "utf-16": ("t.csv", "a,b\n1,é\n".encode("utf-16-le"), [[*"ab"], [1, "é"]], {"encoding": "utf-16-le"}),
     "mixed json": (
         "t.jsonl",
         '{"a":1.50}\n{"a":"x"}\n{"a":[1]}',
@@ -234,8 +232,29 @@ def test_anomalies_deep_in_a_file_are_detected(table):
     head = "n\tt\n" + "1\tplain\n" * 50_000
     with pytest.warns(DataWarning, match="line 50002"):
         assert len(table("t.tsv", head + '2\t"a\n3\tb"\n')) == 50_002
-    with pytest.warns(DataWarning, match="windows-1252"):
-        assert table("t.tsv", head.encode() + b"2\t\xe9\n")[-1] == {"n": 2, "t": "é"}
+    with pytest.raises(NotATable, match="--encoding windows-1252"):
+        table("t.tsv", head.encode() + b"2\t\xe9\n")
+
+
+@pytest.mark.parametrize(("name", "text"), [("t.csv", "a,b\n1,é€\n"), ("t.jsonl", '{"a": 1, "b": "é€"}\n')])
+def test_a_byte_order_mark_decides_the_encoding_or_else_the_option(table, name, text):
+    read = [[*"ab"], [1, "é€"]]
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"):
+        assert rows(table(name, f"\ufeff{text}".encode(encoding), encoding="cp1252")) == read
+    for encoding in ("windows-1252", "utf-16-le"):
+        with pytest.raises(NotATable, match=f"--encoding {encoding}"):
+            table(name, text.encode(encoding))
+        assert rows(table(name, text.encode(encoding), encoding=encoding)) == read
+
+
+@pytest.mark.parametrize("body", ["Chad,1950,7\nPeru,12,2001\n", "Chad,1.5,2.5\n", "Chad,1950,\nPeru,3,NA\n"])
+def test_years_above_other_numbers_are_a_header(table, body):
+    assert table("t.csv", f"country,2019,2020\n{body}").schema.names == ["country", "2019", "2020"]
+
+
+def test_years_above_years_need_the_option_header(table):
+    with pytest.raises(NotATable, match="--header or --no-header"):
+        table("t.csv", "country,2019,2020\nChad,1950,2001\nPeru,1999,2100\n")
 
 
 @pytest.mark.parametrize("characters", range(1, 30, 4))
@@ -533,12 +552,6 @@ def test_a_column_that_arrow_rejects_is_not_blamed_on_its_dict(md):
 def test_a_column_of_mixed_types_is_named_with_a_remedy(md, make, cells):
     with pytest.raises(ContentError, match=r"the column 'x' mixes \w+ and \w+ values.*Convert it to one type"):
         md.draft("dataset", "t", data=make({"fine": [[1]] * len(cells), "x": cells}))
-
-
-def test_membership_in_a_string_gives_a_warning(table):
-    data = table("t.csv", "n,city\n1,Oslo\n")
-    with pytest.warns(DataWarning, match=r"write \['Oslo'\]"):
-        data.to_arrow(filters=[[("city", "in", "Oslo")]])
 
 
 def test_formulas_without_stored_values_give_a_warning(table):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from synod.datasets.content import DataWarning, NotATable, WrongKey
+from synod.datasets.content import DataWarning, NotATable, ReadOptions, Undecidable, WrongKey
 
 SHOPS = "id,zip,visits\n1,10115,1.200\n2,80331,2.500\n"
 
@@ -71,19 +71,24 @@ def test_a_list_of_classes_is_not_joined(md, directory):
 def test_the_option_missing_applies_to_text_and_numbers(table):
     data = table("r.csv", "name,size\nNA,-999\nAnn,3\nBo,n.a.\n", missing=["NA", "-999", "n.a."])
     assert data.to_arrow().to_pydict() == {"name": [None, "Ann", "Bo"], "size": [None, 3, None]}
-    assert (data.manifest.layout, table("r.csv", "a,b\n1,2\n").manifest.layout) == (4, 2)
+    assert (data.manifest.layout, table("r.csv", "a,b\n1,2\n").manifest.layout) == (7, 2)
 
 
 @pytest.mark.filterwarnings("ignore:.*stays text")
-def test_inheriting_warns_of_each_column_whose_type_has_changed(md, tmp_path, caplog):
-    (path := tmp_path / "t.csv").write_text("id,zip,day,n\n1,02134,2021-03-04,1\n2,73301,2021-03-05,2\n")
-    publish(md, data=path, key="id")
-    path.write_text("id,zip,day,n\n1,2134,3/4/2021,1\n2,73301,3/5/2021,2\n")
-    publish(md, data=path, inherit=True, options={"types": {"n": "string"}})
-    assert [message.partition(" in the new")[0] for message in caplog.messages] == [
-        "the column 'zip' is string in d@1.0.0, and int64",
-        "the column 'day' is date32[day] in d@1.0.0, and string",
-    ]
+def test_inheriting_keeps_the_inferred_types_or_refuses(md, tmp_path, caplog):
+    (path := tmp_path / "t.csv").write_text("id,zip,day,n\n1,02134,13/03/2021,1.5\n")
+    first = md.open(publish(md, data=path, key="id")).schema
+    for _ in ("from the first version", "from an inheriting one"):
+        path.write_text("id,zip,day,n\n1,73301,03/04/2021,2\n")
+        data = md.open(publish(md, data=path, inherit=True))
+        assert (data.schema, data[0]["day"].month, data.options, caplog.messages) == (first, 4, ReadOptions(), [])
+    with pytest.raises(Undecidable, match="--type zip="):  # the text was kept, and not declared
+        data.to_arrow(filters=[("zip", ">", "9")])
+    for cells, column in (("04/13/2021,2", "day"), ("03/04/2021,007", "n")):
+        path.write_text(f"id,zip,day,n\n1,73301,{cells}\n")
+        with pytest.raises(NotATable, match=f"in the earlier version.*--type {column}=TYPE"):
+            publish(md, data=path, inherit=True)
+    assert md.open(publish(md, data=path, inherit=True, options={"types": {"n": "string"}}))[0]["n"] == "007"
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "jsonl", "arrow"])

@@ -1,6 +1,6 @@
 """``python answers.py QUESTIONS ANSWERS``: put pickled questions about tables to the Synod on the ``PYTHONPATH``.
 
-It uses only what 0.9.0 had too, and imports nothing from the tests.
+It uses only what the last release had too, and imports nothing from the tests.
 """
 
 import functools
@@ -11,9 +11,7 @@ import warnings
 from pathlib import Path
 
 import synod
-from synod.datasets.detection.constraints import parse
-from synod.datasets.detection.readers import read_table
-from synod.datasets.detection.violations import find_violations
+from synod.datasets.detection.gate import check_constraints
 
 
 def answer_all(questions):
@@ -26,16 +24,12 @@ def answer_all(questions):
         def version(path):
             return md.open(md.draft("dataset", Path(path).name.replace(".", "-"), data=path))
 
-        @functools.cache
-        def table(path, is_published):
-            return read_table(version(path) if is_published else path)
-
         def answer(kind, path, asked):
             try:
                 if kind == "filter":
                     return version(path).to_arrow(["n"], asked)["n"].to_pylist()
-                read = table(path, kind == "constraint on a version")
-                found = list(find_violations(read, parse([asked], read.names)).values())
+                source = version(path) if kind == "constraint on a version" else path
+                found = check_constraints(source, [asked]).violations
             except Exception as error:  # noqa: BLE001 - a release may raise anything
                 return f"{type(error).__name__}: {error}"
             return "undecided" if found and not found[0].rows else [row for each in found for row in each.rows]

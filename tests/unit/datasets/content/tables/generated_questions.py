@@ -6,6 +6,7 @@ A cell's exact value is a `Fraction` or a text. The expected rows are computed f
 import datetime as dt
 import operator
 import random
+import re
 from contextlib import suppress
 from decimal import Decimal
 from fractions import Fraction
@@ -258,6 +259,10 @@ def _constant(x, column):
     if column.family == "instant":
         time = pd.Timestamp(int(x), tz="UTC").tz_convert(getattr(column.cells.type, "tz", None) or "UTC")
         return str(time.tz_localize(None))
+    if column.family == "duration":
+        return str(pd.Timedelta(int(x)))
+    if column.family == "time":
+        return pd.Timestamp(int(x)).isoformat().partition("T")[2]
     if column.family in {"number", "float", "decimal"}:
         return str(Decimal(x.numerator) / x.denominator)
     return str(column.cells[x].as_py() if column.family == "ordered" else x)
@@ -281,19 +286,19 @@ def _constraint(rng, write):
         column = COLUMNS[name]
         x = rng.choice(column.exact + column.between)
         family, cells, exact, suffix = column.family, column.cells, column.exact, "arrow"
-        constant = _constant(x, column) if family not in {"time", "duration"} else str(cells[1].as_py())
+        constant = _constant(x, column)
     if is_pair:  # y has the cells of x in the reverse order
         rows = [n for n, (one, other) in enumerate(zip(exact, exact[::-1], strict=True)) if holds(one, other)]
         rows += [4] * (predicate == "EQ")
     else:
         rows = [n for n, each in enumerate(exact) if holds(each, x)] + [4] * (predicate == "IQ")
-    # Constraints compare times of day and durations as text, and numbers beyond 2^53 as doubles.
-    is_defined = family not in {"time", "duration"} and not (
-        isinstance(x, Fraction) and family != "instant" and abs(x) > 2**53
-    )
     rule = f"t1&{predicate}(t1.x,{'t1.y' if is_pair else repr(constant)})"
     facts = frozenset({name, family, predicate, *(_resolutions([x], COLUMNS[name]) if name in COLUMNS else ())})
-    return Question(kind, write(name, suffix, cells), rule, rows if is_defined else None, facts)
+    if family == "dates as text" and not re.fullmatch(r"%Y-%m-%d([ T]%H:%M[^p]*)?", name):
+        facts |= {"not ISO"}
+    if family in {"number", "time"} and (family == "time" or abs(x) > 2**53 or max(map(abs, exact)) > 2**53):
+        facts |= {"exact"}
+    return Question(kind, write(name, suffix, cells), rule, rows, facts)
 
 
 def generate(seed, count, directory):

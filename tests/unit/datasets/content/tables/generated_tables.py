@@ -19,7 +19,7 @@ DRAWS = {
     "time": lambda rng: _START + pd.Timedelta(days=rng.randrange(40), minutes=rng.choice([0, rng.randrange(1440)])),
     "instant": lambda rng: DRAWS["time"](rng).tz_localize("UTC"),
     "flag": lambda rng: rng.random() < 0.5,
-    "town": lambda rng: rng.choice(["Oslo", "Zürich", "Au, SG", "a;b", 'the "Hague"', "None", "unknown", "bern"]),
+    "town": lambda rng: rng.choice(["Oslo", "Zürich", "Au, SG", "a;b", 'the "Hague"', "none", "unknown", "bern"]),
     "level": lambda rng: rng.choice(LEVELS),
 }
 _DTYPES = {

@@ -1,13 +1,12 @@
-"""Filters: their shapes, their errors, and the warning about dates that are compared as text."""
+"""Filters: their shapes, their errors, and what they do with text."""
 
 import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from synod.datasets.content import ContentError, DataWarning, NotATable
+from synod.datasets.content import ContentError, NotATable, Undecidable
 from synod.datasets.content.connectors.columnar import Parquet
-from synod.datasets.content.tables import date_order
 
 LOW, HIGH = ("n", "<", 1), ("n", ">", 1)
 
@@ -55,51 +54,69 @@ def test_an_expression_that_fails_on_the_values_does_not_blame_the_file(director
 
 
 @pytest.mark.parametrize(
-    ("cells", "term", "rows"),
+    ("cells", "term"),
     [
-        (["2014-7-1", "2014-10-1"], (">=", "2014-10-01"), [0, 1]),
-        (["2014-7-1", "2014-10-1"], (">=", "2014-10"), [0, 1]),
-        (["2014-7-1", "2014-10-1"], ("==", "2014-07-01"), []),
-        (["2014-7-1", "2014-10-1"], ("in", ["2014-07-01"]), []),
-        (["2014-7-1", "2014-10-1"], ("in", pd.Series(["2014-07-01"])), []),
-        (["2014-7-1", "2014-10-1"], ("in", [*(f"2013-01-{n:02}" for n in range(1, 20)), "2014-07-01"]), []),
-        (["9/28/24", "10/2/24"], ("<", "10/1/24"), []),
-        (["2024-01-01T23:00-05:00", "n/a"], ("<", "2024-01-02T00:00Z"), [0]),
+        (["2014-7-1", "2014-10-1"], (">=", "2014-10-01")),
+        (["2014-7-1", "2014-10-1"], ("==", "2014-07-01")),
+        (["2014-7-1", "2014-10-1"], ("in", pd.Series(["2014-07-01"]))),
+        (["9/28/24", "10/2/24"], ("<", "10/1/24")),
+        (["9:30", "11:00"], (">", pa.scalar("10:00"))),
+        (["12 oz", "100 oz"], (">", "50 oz")),
+        (["2024-01-01", "soon"], ("<", "2024-06-01")),
+        (["2024-01-01", "2024-02-30"], ("<", "2024-06-01")),
+        (["2024-01-01", "2024-02-01"], ("<", "soon")),
+        (["Oslo", "NULL"], ("==", None)),
+        (["Oslo", "NULL"], ("not in", [None])),
     ],
 )
-def test_dates_that_text_misorders_keep_their_rows_and_warn(directory, cells, term, rows):
-    data = directory({"t.parquet": {"n": [0, 1], "day": cells}})
-    for _ in ("fills the cache", "uses the cache"):
-        with pytest.warns(DataWarning, match="the column is text.*--type day=FORMAT"):
-            assert [row["n"] for row in data.by_row(["n"], [("day", *term)])] == rows
+def test_text_is_refused_until_it_is_declared(directory, cells, term):
+    data = directory({"t.parquet": {"n": [0, 1], "x": cells}})
+    with pytest.raises(Undecidable, match="--type x=string"):
+        numbers(data, [("x", *term)])
+    assert set(numbers(data.with_options({"types": {"x": "string"}}), [("x", *term)])) <= {0, 1}
 
 
-def test_dates_that_text_orders_rightly_are_read_once_and_do_not_warn(directory, monkeypatch):
+@pytest.mark.parametrize(
+    ("cells", "term", "rows"),
+    [
+        (["2024-01-01T23:00-05:00", "2024-01-01 23:00:00 UTC", "n/a"], ("<", "2024-01-02T00:00Z"), [1]),
+        (["2024-01-01T23:00-05:00", "2024-01-02T01:00Z", "n/a"], ("<", "2024-01-02"), [0]),
+        (["2024-01-01T23:00-05:00", "2024-01-02T01:00Z", "n/a"], ("in", ["2024-01-02T04:00Z"]), [0]),
+        (["2024-01-01T23:00-05:00", "2024-01-02T01:00Z", "n/a"], ("==", None), [2]),
+        (["2024-01-01T08:00", "2024-01-01 09:00", "9999-12-31"], (">", "2024-01-01 08:30"), [1, 2]),
+        (["2024-01-31", "2024-02-01", None], (">=", "2024-02"), [1]),
+        (["2024-01", "2024-02", "2025-01"], ("<", "2025"), [0, 1]),
+        (["08:00", "08:00:00", "11:30"], ("==", "08:00"), [0, 1]),
+        (["A1", "A2", "A10"], ("==", "A1"), [0]),
+        (["A1", "", None], (">", ""), [0]),
+    ],
+)
+@pytest.mark.parametrize("kind", [pa.large_string(), pa.dictionary(pa.int8(), pa.string())], ids=str)
+def test_iso_text_is_compared_as_what_it_is(directory, cells, term, rows, kind):
+    data = directory({"t.parquet": {"n": [0, 1, 2], "x": pa.array(cells, kind)}})
+    assert [row["n"] for row in data.by_row(["n"], [("x", *term)])] == numbers(data, [("x", *term)]) == rows
+
+
+def test_a_column_is_examined_once_and_only_if_a_term_depends_on_it(directory, monkeypatch):
     data = directory({"t.parquet": {"n": [0, 1], "day": pa.array(["2014-07-01T08:00Z", "2014-10-01T08:00Z"])}})
     scans, scan = [], Parquet.batches
     monkeypatch.setattr(Parquet, "batches", lambda self, *given: scans.append(given[1]) or scan(self, *given))
+    assert numbers(data, [("day", "==", "Oslo")]) == []
     assert [numbers(data, [("day", ">=", "2014-10-01")]) for _ in range(2)] == [[1], [1]]
-    assert scans == [["day"], ["n", "day"], ["n", "day"]]
+    assert scans == [["n", "day"], ["day"], ["n", "day"], ["n", "day"]]
 
 
 def test_the_dates_of_partitions_are_checked_without_opening_a_file(directory, monkeypatch):
     data = directory({"day=2014-7-1/t.parquet": {"n": [0]}, "day=2014-10-1/t.parquet": {"n": [1]}})
+    assert numbers(data.with_options({"types": {"day": "%Y-%m-%d"}}), [("day", "<", "2014-10-01")]) == [0]
     monkeypatch.delattr(Parquet, "batches")
-    with pytest.warns(DataWarning, match="'2014-7-1' < '2014-10-01' is false"):
-        assert numbers(data, [("day", "<", "2014-10-01")]) == []
+    with pytest.raises(Undecidable, match="--type day=%Y-%m-%d"):
+        numbers(data, [("day", "<", "2014-10-01")])
 
 
-def test_a_list_of_every_spelling_does_not_warn(directory):
+def test_a_list_of_every_spelling_is_answered(directory):
     data = directory({"t.parquet": {"n": [0, 1], "day": ["2014-7-1", "2014-07-01"]}})
     assert numbers(data, [("day", "in", ["2014-7-1", "2014-07-01"])]) == [0, 1]
-
-
-def test_a_date_is_parsed_once_however_many_members_it_is_compared_with(directory, monkeypatch):
-    days = [f"1/1/2024 10:{minute:02}" for minute in range(60)]
-    data, parsed, split = directory({"t.parquet": {"n": range(60), "day": days}}), [], date_order.split_date
-    monkeypatch.setattr(date_order, "split_date", lambda text: parsed.append(text) or split(text))
-    assert len(numbers(data, [("day", "in", days[:10])])) == 10
-    assert parsed.count(days[-1]) == 1
 
 
 @pytest.mark.parametrize("kind", ["string", "large_string"])

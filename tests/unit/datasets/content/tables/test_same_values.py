@@ -15,13 +15,13 @@ import pytest
 from synod.datasets.detection import Table, read_table
 from synod.datasets.detection.constraints import parse
 from synod.datasets.detection.gate import check_constraints
-from synod.datasets.detection.violations import find_violations
 from synod.datasets.exploration import diff, profile
 from synod.datasets.exploration.overlap import find_shared
 from synod.datasets.exploration.sample_table import SampleTable
 from synod.datasets.exploration.workspace import open_workspace
 from tests.support.sweeps import sweep
 from tests.unit.datasets.content.tables.generated_tables import DRAWS, SPELLINGS, generate, kind_of, shown
+from tests.unit.datasets.detection.tables import find_violations
 
 pytestmark = pytest.mark.heavy
 

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 
-from synod.datasets.content import ContentError, Data, DataWarning, NotATable
+from synod.datasets.content import ContentError, Data, DataWarning, NotATable, Undecidable
 from synod.datasets.exploration import diff, profile
 from synod.metadata import Artifact
 from tests.support.releases import RELEASE_0_9, environment_of, released_sources
@@ -50,18 +50,28 @@ def test_a_dash_after_the_decimal_mark_is_no_minus(table):
     [
         ("t.csv", encode(["1,250"]), {"types": {X: "number"}, "decimal": ","}, "x=number_comma", [1250]),
         ("t.csv", encode(["1.250"]), {"types": {X: "number_comma"}, "thousands": ","}, "x=number'", [1250]),
-        ("t.xlsx", encode([0.05, "7%"], "xlsx"), {"types": {X: "number"}}, "two scales", [0.05, 7]),
-        ("t.jsonl", encode([0.05, "7%"], "jsonl"), {"types": {X: "number"}}, "two scales", [0.05, 7]),
-        ("t.csv", 'n,the x\n1,"1,10"\n2,3\n', {}, "x=string", [1.1, 3]),
-        ("t.csv", "n;the x\n1.5;1,10\n2.5;3\n", {}, "x=string", [1.1, 3]),
         ("t.parquet", parquet(pa.array([1], pa.int32())), {"types": {X: "date"}}, "days since", [dt.date(1970, 1, 2)]),
     ],
-    ids=["comma", "point", "workbook", "json", "lists", "lists beside points", "days"],
+    ids=["comma", "point", "days"],
 )
 def test_a_doubtful_reading_stays_and_warns(table, *, name, content, options, warning, read):
     with pytest.warns(DataWarning, match=warning):
         data = table(name, content, **options)
     assert values(data) == read
+
+
+@pytest.mark.parametrize("suffix", ["xlsx", "jsonl"])
+def test_percentages_beside_plain_numbers_are_refused(table, suffix):
+    with pytest.raises(NotATable, match="two scales"):
+        table(f"t.{suffix}", encode([0.05, "7%"], suffix), types={X: "number"})
+
+
+@pytest.mark.parametrize(
+    "content", ['n,the x\n1,"1,10"\n2,"2,3"\n', "n;the x\n1.5;1,10\n2.5;2,3\n", "n\tthe x\n1\t1,10\n2\t2,3\n"]
+)
+def test_cells_that_may_be_lists_stay_text(table, content):
+    with pytest.warns(DataWarning, match="x=number_comma"):
+        assert values(table("t.csv", content)) == ["1,10", "2,3"]
 
 
 def test_a_certain_reading_does_not_warn(table):
@@ -165,18 +175,19 @@ def test_nan_keeps_its_meaning_in_filters(table):
     assert [data.to_arrow(filters=[(X, *t)])["n"].to_pylist() for t in terms] == [[1, 2], [1, 2, 3], [2, 3], [0, 1]]
 
 
-def test_arrow_expressions_and_unknown_categories_compare_text(table):
+def test_an_unknown_category_is_refused_unless_an_arrow_expression_names_it(table):
     data = table("t.parquet", parquet(ordered(LEVELS, LEVELS)))
     assert data.to_arrow(filters=pc.field(X) >= "medium")[X].to_pylist() == ["medium"]
-    with pytest.warns(DataWarning, match="'m' is none of the ordered categories"):
-        assert values(data, ">=", "m") == ["medium"]
+    with pytest.raises(Undecidable, match="'m' is none of the ordered categories"):
+        values(data, ">=", "m")
+    assert values(data.with_options({"types": {X: "string"}}), ">=", "m") == ["medium"]
 
 
 def test_the_order_of_categories_comes_from_all_files_and_from_annotations(directory, md):
     files = {"a.parquet": {X: ordered(["low"], LEVELS[:2])}, "b.parquet": {X: ordered(["high"], LEVELS[1:])}}
     assert values(directory(files), ">", "medium") == ["high"]
-    with pytest.warns(DataWarning, match="do not agree"):
-        assert values(directory(files | {"c.parquet": {X: ordered(["low"], LEVELS[::-1])}}), ">", "medium") == []
+    with pytest.raises(Undecidable, match="do not agree"):
+        values(directory(files | {"c.parquet": {X: ordered(["low"], LEVELS[::-1])}}), ">", "medium")
     base = md.publish(md.draft("dataset", "base", data={"id": [1, 2, 3]}, key="id"))
     notes = md.publish(md.draft("annotation", "notes", of=[base], data={"id": [1, 2, 3], X: ordered(LEVELS, LEVELS)}))
     assert values(md.open(md.package("both", [base, notes])), ">=", "medium") == LEVELS[1:]
