@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from synod.datasets.content.tables.checked import CheckedTable
-from synod.datasets.content.tables.text_values import open_placeholders
+from synod.datasets.content.tables.text_values import UNORDERED, open_placeholders
 from synod.datasets.detection.comparisons import Columns, Comparison
 from synod.datasets.detection.constraints import Constraint
 from synod.datasets.detection.notation import normalize_text
@@ -93,11 +93,14 @@ class ConstraintChecker:
                 raise open_placeholders(column.type, column.placeholders)
 
     def _placeholder_rows(self, constraint: Constraint) -> Iterator[tuple[ValueColumn, Bits]]:
-        """Yield the columns in which a null would not satisfy a predicate that a placeholder does, with its rows."""
+        """Yield the columns in which a null would not satisfy a predicate that a placeholder does, with its rows.
+
+        Among the words of a format that has null, a placeholder is one of them.
+        """
         predicates = (each for each in constraint.predicates if each.matches_rows or not each.is_equality)
         for position in sorted({each.column for p in predicates for each in (p.left, p.right) if each.column >= 0}):
             column = self._columns_of(constraint)[position]
-            if column.type.is_spelt and column.placeholders:
+            if column.placeholders and (column.type.is_spelt or column.survey.kind == UNORDERED):
                 listed = pa.array(column.placeholders, column.values.type)
                 yield column, np.asarray(pc.is_in(column.values, listed))[column.codes]
 

@@ -65,9 +65,9 @@ class TextColumn:
         time, time_relation = complete_prefix(bound, relation)
         if (own := survey_constant(time)).is_time and own.kind == self._survey.kind:
             return self._compare_times(time_relation, time, own)
-        if is_equality:
+        if is_equality and self._may_be_respelt(bound):
             require_one_spelling(column, self._cells(), [bound])
-        else:
+        elif not is_equality:
             require_text_order(column, self._survey, survey_constant(bound))
         # The term selects no null.
         if column.is_spelt and relation not in {"=", "=="}:
@@ -77,7 +77,7 @@ class TextColumn:
     def membership(self, members: Iterable[Any]) -> Any:
         """Return the expression for ``in`` if it compares times, or else None. Raises `Undecidable`."""
         first = _texts(islice(members, MEMBERS_PROBED))
-        if not any(may_be_respelt(self._column, each) for each in first):
+        if not any(map(self._may_be_respelt, first)):
             return None
         texts = _texts(members)
         own = survey_text([pa.array(texts)])
@@ -88,6 +88,10 @@ class TextColumn:
         times = parse_iso(pa.array(texts), own, in_utc=in_utc).drop_null()
         cells, kind = self._times(in_utc=in_utc)
         return cells.isin(discrete_values.to_members([discrete_values.to_steps(each, kind) for each in times], kind))
+
+    def _may_be_respelt(self, text: str) -> bool:
+        """Where a file has types, digits in quotes mean that text, and looking one up needs no scan."""
+        return may_be_respelt(text, numbers=self._column.is_spelt)
 
     def _compare_times(self, relation: str, bound: str, own: TextSurvey) -> Any:
         in_utc = compares_in_utc(self._column, self._survey, own)

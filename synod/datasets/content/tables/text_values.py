@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -47,6 +46,7 @@ _DATE_LIKE: Final = (
 )
 _CODE: Final = r"^0\d|^\d+\.\d*[1-9]0*$|^\d+$"
 """Digits whose text is all that they mean: 01067 is not 1067, and the version 3.10 is not 3.1."""
+_UNIT: Final = r" \pL{1,4}$"
 _GROUPED: Final = r"^[1-9]\d{0,2}\.\d{3}$"
 _CLOCK_LIKE: Final = r"^\s*\d\d?:\d\d"
 _SAMPLE_CELLS: Final = 16
@@ -187,16 +187,14 @@ def open_placeholders(column: ColumnType, cells: Sequence[str]) -> Undecidable:
     )
 
 
-def may_be_respelt(column: ColumnType, constant: str) -> bool:
-    """Return True if `require_one_spelling` must look at a column that is tested for equality with a text."""
-    if re.match(_DAY, constant) or re.match(f"{_CLOCK}$", constant):
-        return True
-    return column.is_spelt and bool(re.match(_PLAIN_NUMBER, constant))
+def may_be_respelt(constant: str, *, numbers: bool = True) -> bool:
+    """Return True for an ISO time or a number, whose equality with a column needs `require_one_spelling`."""
+    return bool(re.match(f"{_DAY}|{_CLOCK}$", constant) or (numbers and re.match(_PLAIN_NUMBER, constant)))
 
 
 def require_one_spelling(column: ColumnType, chunks: Iterable[Any], constants: Sequence[str]) -> None:
     """Raise `Undecidable` if cells may spell an ISO time or a number in another way, so that their text differs."""
-    wanted = [each for each in constants if may_be_respelt(column, each)]
+    wanted = [each for each in constants if may_be_respelt(each)]
     numbers = [each for each in wanted if re.match(_PLAIN_NUMBER, each)]
     values, examples = pa.array(map(float, numbers), pa.float64()), []
     times = {_DATE_LIKE if re.match(_DAY, each) else _CLOCK_LIKE for each in set(wanted).difference(numbers)}
@@ -215,11 +213,12 @@ def require_one_spelling(column: ColumnType, chunks: Iterable[Any], constants: S
 
 def _spellings_of(cells: Any, numbers: Any) -> list[str]:
     """Return a cell that has one of the numbers among its readings, if there is one."""
+    bare = pc.replace_substring_regex(cells, _UNIT, "")
+    normalized = normalize_numbers(bare)
     for kind, pattern in NUMBER_PATTERNS.items():
-        fitting = cells.filter(pc.match_substring_regex(normalize_numbers(cells), pattern))
-        with suppress(pa.ArrowInvalid):
-            if len(found := fitting.filter(pc.is_in(parse_column(fitting, kind), numbers))):
-                return [found[0].as_py()]
+        fits = pc.match_substring_regex(normalized, pattern)
+        if len(found := cells.filter(fits).filter(pc.is_in(parse_column(bare.filter(fits), kind), numbers))):
+            return [found[0].as_py()]
     return []
 
 
