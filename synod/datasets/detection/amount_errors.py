@@ -13,6 +13,7 @@ from synod.datasets.detection.discrepancies import (
     CLEAR_SHARE_MAX,
     DOUBTFUL_SCORE,
     POWER_LAW,
+    STEEP,
     score_discrepancies,
 )
 from synod.datasets.detection.outliers import CODE_DIGITS_MIN
@@ -69,12 +70,13 @@ def _score_column(amounts: Amounts, k: int) -> Floats:
     """
     fit, logs, sample = amounts.fits[k], amounts.logs[:, k], amounts.sample
     sizes = np.abs(fit.residuals)
-    yardsticks = [(sizes, amounts.shuffled_residuals(k))]
+    yardsticks = [(sizes, amounts.shuffled_residuals(k), POWER_LAW)]
     scalable = np.where(logs == 0, np.nan, sizes)  # no factor gives 0
     unscaled = fit.residuals[sample] - min(fit.ordinary, CLUSTER_MARGIN_MAX)
-    yardsticks += [(scalable, unscaled + decades * TENFOLD) for decades in (1, 2, 3)]
-    for discrepancies, of_errors in yardsticks:
-        scores = score_discrepancies(discrepancies, np.abs(of_errors), tail=POWER_LAW, ordinary=fit.ordinary)
+    yardsticks += [(scalable, unscaled + decades * TENFOLD, POWER_LAW) for decades in (1, 2, 3)]
+    yardsticks += [(scalable, unscaled + decades * TENFOLD, STEEP) for decades in (2, 3)]
+    for discrepancies, of_errors, tail in yardsticks:
+        scores = score_discrepancies(discrepancies, np.abs(of_errors), tail=tail, ordinary=fit.ordinary)
         is_clear = scores >= CLEAR_SCORE
         if not is_clear.any() or _is_subgroup(fit, is_clear):
             continue

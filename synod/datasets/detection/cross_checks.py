@@ -14,7 +14,14 @@ import numpy as np
 
 from synod.datasets.detection.amount_errors import score_amounts
 from synod.datasets.detection.amounts import Amounts, read_numbers
-from synod.datasets.detection.discrepancies import CLEAR_SCORE, DOUBTFUL_SCORE, weigh_by_labels
+from synod.datasets.detection.discrepancies import (
+    CLEAR_CELLS_MIN,
+    CLEAR_SCORE,
+    DOUBTFUL_SCORE,
+    SOUND_ODDS,
+    UNPROVEN_ODDS,
+    weigh_by_labels,
+)
 from synod.datasets.detection.labels import Labels
 from synod.datasets.detection.malformed import find_malformed
 from synod.datasets.detection.predictions import Predictions
@@ -23,8 +30,6 @@ from synod.datasets.detection.text_categories import score_categories
 
 GROUP_COLUMNS: Final = 40
 """More numeric columns are split into groups of adjacent ones, so that the time grows linearly with their number."""
-DOUBTED_CELLS_MIN: Final = 3
-"""Chance gives most columns a cell or two that both the classifier and the regression doubt."""
 
 
 class _Suspects(NamedTuple):
@@ -34,13 +39,14 @@ class _Suspects(NamedTuple):
     scores: Floats
     offsets: Iterable[Floats] = ()
     """By how much each cell misses its prediction, in any number of measures."""
+    odds: float = SOUND_ODDS
 
     def weigh(self, labels: Labels) -> Floats:
         """Return the scores, given the labels.
 
         A labelled cell of a correct row clears those that miss by just as much: they have the same fee or discount.
         """
-        scores = weigh_by_labels(self.scores, self.place, labels)
+        scores = weigh_by_labels(self.scores, self.place, labels, self.odds)
         right = np.setdiff1d(labels.rows[labels.columns == self.place], labels.rows[labels.wrong > 0])
         for offsets in self.offsets:
             scores = np.where(np.isin(offsets, offsets[right]), 0, scores)
@@ -84,7 +90,9 @@ def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
             place, offsets = int(group[at]), amounts.offsets(at)
             yield _Suspects(place, scores[:, at].copy(), offsets)
             # Labels of other errors make the classifier drop its anomalies, most of which are indeed correct.
-            # Those that the regression doubts too are kept, until labels of their own speak against them.
-            is_doubted = is_unusual[:, at] & is_anomalous[place] & (scores[:, at] < CLEAR_SCORE)
-            if (is_doubted | (scores[:, at] >= CLEAR_SCORE)).sum() >= DOUBTED_CELLS_MIN:
-                yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, np.where(is_doubted, offsets, np.nan))
+            # Those that the regression doubts too are kept, if clear errors or labels show that the column has wrong
+            # amounts. Otherwise they are its long tail.
+            is_clear = scores[:, at] >= CLEAR_SCORE
+            is_doubted = is_unusual[:, at] & is_anomalous[place] & ~is_clear
+            odds = SOUND_ODDS if is_clear.sum() >= CLEAR_CELLS_MIN else UNPROVEN_ODDS
+            yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, np.where(is_doubted, offsets, np.nan), odds)

@@ -8,6 +8,7 @@ dependency from a correlation, so `discover` also assigns a prior confidence, wh
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -44,6 +45,11 @@ PAIRED_COLUMNS_MAX: Final = 12
 """Maximum number of columns tried in two-column keys; those with the most distinct values are chosen."""
 PAIR_GAIN: Final = 0.25
 """How much stronger a key of two columns must be than any single column."""
+
+SOURCE_SHARE: Final = 0.9
+SOURCE_EXPLAINS: Final = 0.05
+"""A column names the sources of a table's claims if this share of the rows are alone with their source in their group,
+and the source explains this share of the variance of being an exception."""
 
 DECLARED, LIKELY, UNLIKELY = 0.999, 0.9, 0.03
 """Prior probabilities that the exceptions to a dependency are errors."""
@@ -125,7 +131,9 @@ def discover(
             found[key, target] = agreement
             if len(key) == 1:
                 best[target] = max(best[target], agreement.strength)
-    chosen = {each.column: each for each in _choose(found)}
+    # Rows that differ by a number or a date are an entity's history, in which values may change.
+    sources = {k for k in repeated if not (table.columns[k].is_numeric or table.columns[k].typed)}
+    chosen = {each.column: each for each in _choose(found, functools.partial(_has_source, codes, sources))}
     return list((chosen | {each.column: each for each in _declared(constraints, found)}).values())
 
 
@@ -162,7 +170,29 @@ def _agreement(groups: Ints, values: Ints, keyed: float) -> _Agreement | None:
     )
 
 
-def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Dependency]:
+def _has_source(codes: Sequence[Ints], candidates: set[int], key: tuple[int, ...], target: int) -> bool:
+    """Return True if the rows of a group are the claims of different sources, of which some are often wrong."""
+    groups = groups_of([codes[k] for k in key])
+    rows = _sample(np.where(codes[target] < 0, -1, groups))
+    groups, claims = groups[rows], groups_of([groups[rows], codes[target][rows]])
+    votes, most = np.bincount(claims)[claims], np.zeros(groups.max() + 1, dtype=np.int64)
+    np.maximum.at(most, groups, votes)
+    is_exception = votes < most[groups]
+    for k in candidates - {*key, target}:
+        sources = codes[k][rows] + 1
+        if len(np.unique(groups_of([groups, sources]))) < SOURCE_SHARE * len(rows):
+            continue
+        # Each row is predicted from the other rows of its source, so a column of ids explains nothing.
+        exceptions, sizes = np.bincount(sources, is_exception)[sources], np.bincount(sources)[sources]
+        expected = (exceptions - is_exception + is_exception.mean()) / sizes
+        if np.mean((is_exception - expected) ** 2) < (1 - SOURCE_EXPLAINS) * is_exception.var():
+            return True
+    return False
+
+
+def _choose(
+    found: dict[tuple[tuple[int, ...], int], _Agreement], has_source: Callable[[tuple[int, ...], int], bool]
+) -> list[Dependency]:
     """Keep one key per column. Keys that explain the most of the table go first: they identify its entities."""
     explained: dict[tuple[int, ...], float] = {}
     rivals: dict[int, list[_Agreement]] = {}
@@ -184,7 +214,11 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
         if any(found[owner.key, owner.column].coverage * margin >= each.coverage for owner in owners):
             continue
         reverse = found.get(((target,), key[0]))
-        likely = each.strength >= EXACT or _is_noisy(each, reverse, rivals[target], specific[key])
+        likely = each.strength >= EXACT or (each.majority > 2 / 3 and _are_scattered(each))
+        if not likely and _is_attribute(each, reverse, rivals[target], specific[key]):
+            # Many exceptions that recur are the column's ordinary values, as a state's smaller cities are. They are
+            # errors only if they have a cause: sources that copy each other's mistakes.
+            likely = each.majority >= 1 - NOISY or _are_scattered(each) or has_source(key, target)
         if likely or target not in chosen:
             chosen[target] = Dependency(key, target, each.strength, LIKELY if likely else UNLIKELY, 1 - each.majority)
     return list(chosen.values())
@@ -198,11 +232,14 @@ def _is_dominated(each: _Agreement, rivals: Sequence[_Agreement]) -> bool:
     )
 
 
-def _is_noisy(each: _Agreement, reverse: _Agreement | None, rivals: Sequence[_Agreement], attributes: int) -> bool:
-    """Return True if a dependency's exceptions look like errors. Its key determines ``attributes`` specific columns."""
-    # Real errors are scattered, or affect several attributes of an entity. A mere correlation shows neither.
+def _are_scattered(each: _Agreement) -> bool:
+    """Return True if the exceptions rarely recur, as typos do. The more there are, the fewer may recur."""
+    return each.coverage > 0.5 and each.scattered > 0.5 + (1 - each.majority)
+
+
+def _is_attribute(each: _Agreement, reverse: _Agreement | None, rivals: Sequence[_Agreement], attributes: int) -> bool:
+    """Return True if a column describes the entity that the key names. The key determines ``attributes`` columns."""
     entity = each.chance < SPECIFIC and attributes > 1
-    scattered = each.majority > 2 / 3 and each.scattered > 0.5
     # Recurring exceptions are not errors if another column predicts them, or if each occurs under only one key.
     # They are separate entities within a coarser key, such as the firms of a city.
     predicted = any(
@@ -210,7 +247,7 @@ def _is_noisy(each: _Agreement, reverse: _Agreement | None, rivals: Sequence[_Ag
         for rival in rivals
     )
     nested = reverse is not None and reverse.strength > NESTED and each.scattered < 0.2
-    return min(each.majority, each.coverage) > 0.5 and (scattered or (entity and not predicted and not nested))
+    return min(each.majority, each.coverage) > 0.5 and entity and not predicted and not nested
 
 
 def _declared(

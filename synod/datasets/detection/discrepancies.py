@@ -26,9 +26,15 @@ CLEAR_CELLS_MIN: Final = 4
 """Fewer clear cells say too little about the number of errors to suspect any others."""
 RECALL_WEIGHT: Final = 9.0
 """The ranking is cut at the best expected F3 score, because a missed error costs more than a review."""
+BAND: Final = 2 / 3
+DENSITY_MAX: Final = 0.5
+"""It is cut earlier if the band from the first fraction of the cut up to it holds more cells than the second share of
+the doubtful ones."""
 
 SOUND_ODDS: Final = 20.0
 """The prior odds that a column's prediction finds errors. Three clear suspects labelled right overturn them."""
+UNPROVEN_ODDS: Final = 0.25
+"""Those of a column in which no errors stand out. One suspect labelled wrong overturns them."""
 CLEAR_PRECISION: Final = 0.75
 DOUBTFUL_PRECISION: Final = 0.3
 UNSOUND_PRECISION: Final = 0.02
@@ -46,10 +52,14 @@ class Tail(NamedTuple):
     far: float
     explained_max: float
     """If the tail explains more of the clear discrepancies, they are no sign of errors."""
+    chance: float = 2.0
+    """By how many standard deviations the errors in a band may exceed their expected number."""
 
 
 POWER_LAW: Final = Tail(1 / 4, 1 / 2, 0.35)
 EXPONENTIAL: Final = Tail(1 / 3, 2 / 3, 0.6)
+STEEP: Final = Tail(1 / 3, 2 / 3, 0.1, chance=0)
+"""A tail that has all but ended below the clear discrepancies, as that of lognormal prices has."""
 
 
 def score_discrepancies(discrepancies: Floats, of_errors: Floats, *, tail: Tail, ordinary: float = 0.0) -> Floats:
@@ -71,8 +81,12 @@ def score_discrepancies(discrepancies: Floats, of_errors: Floats, *, tail: Tail,
     ranked = -np.sort(-discrepancies[discrepancies > ordinary])
     recalls = 1 - np.searchsorted(of_errors, ranked) / len(of_errors)
     f_scores = recalls / (RECALL_WEIGHT * errors + np.arange(1, len(ranked) + 1))
-    if (ranked >= clear).sum() >= CLEAR_CELLS_MIN:
-        scores[discrepancies >= ranked[f_scores.argmax()]] = DOUBTFUL_SCORE
+    if (clear_count := (ranked >= clear).sum()) >= CLEAR_CELLS_MIN:
+        cuts, known = ranked[clear_count : f_scores.argmax() + 1], np.sort(discrepancies)
+        # Within the correct cells' tail, each step down holds more cells than the one before.
+        just_below = np.searchsorted(known, cuts) - np.searchsorted(known, BAND * cuts)
+        is_apart = just_below <= DENSITY_MAX * np.arange(1, len(cuts) + 1) + 1
+        scores[discrepancies >= cuts[is_apart].min(initial=clear)] = DOUBTFUL_SCORE
     scores[discrepancies >= clear] = CLEAR_SCORE
     return scores
 
@@ -82,21 +96,22 @@ def _count_errors(discrepancies: Floats, of_errors: Floats, clear: float, tail: 
     edges = [tail.near * clear, tail.far * clear, clear, np.inf]
     counts, shares = np.histogram(discrepancies, edges)[0], np.histogram(of_errors, edges)[0] / len(of_errors)
     errors = counts[-1] / shares[-1] * shares
-    near, far, _ = np.maximum(counts - errors - 2 * np.sqrt(errors), 0)  # what errors and chance do not explain
+    near, far, _ = np.maximum(counts - errors - tail.chance * np.sqrt(errors), 0)  # what errors do not explain
     decay = min(far / (near + 1), 0.5)
     correct = far * decay / (1 - decay)
     return float((counts[-1] - correct) / shares[-1]) if correct < tail.explained_max * counts[-1] else 0.0
 
 
-def weigh_by_labels(scores: Floats, place: int, labels: Labels) -> Floats:
+def weigh_by_labels(scores: Floats, place: int, labels: Labels, odds: float) -> Floats:
     """Return the scores of the column at ``place``, lowered below 0.5 if the labels show that its suspects are right.
 
     Only labels of the suspects count. Other labels say nothing about a kind of error that they happen not to show.
+    ``odds`` are the prior odds that the check finds errors in this column.
     """
     is_suspect = (labels.columns == place) & (scores[labels.rows] >= DOUBTFUL_SCORE)
     precisions = np.where(scores[labels.rows[is_suspect]] >= CLEAR_SCORE, CLEAR_PRECISION, DOUBTFUL_PRECISION)
     ratios = np.where(
         labels.wrong[is_suspect] > 0, precisions / UNSOUND_PRECISION, (1 - precisions) / (1 - UNSOUND_PRECISION)
     )
-    log_odds = np.log(SOUND_ODDS) + np.log(ratios).sum()
+    log_odds = np.log(odds) + np.log(ratios).sum()
     return scores if log_odds > 0 else scores * np.exp(log_odds) / 2

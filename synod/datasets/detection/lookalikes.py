@@ -121,6 +121,17 @@ def word_lookalikes(column: Column) -> dict[int, Lookalike]:
     return found
 
 
+def usual_spellings(column: Column) -> dict[int, str]:
+    """Return, by their codes, the values that a more frequent one equals apart from case and spaces, with that one."""
+    keys = [" ".join(value.casefold().split()) for value in column.values]
+    usual = {keys[code]: code for code in column.counts.argsort(kind="stable").tolist()}
+    return {
+        code: column.values[usual[key]]
+        for code, key in enumerate(keys)
+        if column.counts[usual[key]] >= DOMINANCE * column.counts[code]
+    }
+
+
 def resemble_by_chance(column: Column) -> bool:
     """Return True if a column's rare words resemble a frequent word no more often than its frequent words do.
 

@@ -52,8 +52,9 @@ def flag_outliers(table: Table, labels: Labels, predictions: Predictions) -> Non
         if counts.sum() < CELLS_MIN:
             continue
         confirmed = cells[labels.rows[(labels.columns == place) & (labels.wrong == 0)]]
-        highest = _upper_bound(values, counts, confirmed)
-        lowest = -_upper_bound(-values[::-1], counts[::-1], -confirmed)
+        lowest, highest = _bounds(values, counts, confirmed, SCATTERED_SHARE_MAX)
+        if lowest == values[0] or highest == values[-1]:
+            lowest, highest = _bounds(values, counts, confirmed, OUTLIER_SHARE_MAX)
         rows = ((cells > highest) | (cells < lowest)) & ~predictions.supported[place]
         predictions.probabilities[place, rows] = np.maximum(predictions.probabilities[place, rows], SCORE)
 
@@ -78,10 +79,16 @@ def are_codes(values: tuple[str, ...], numbers: Floats) -> bool:
     return len(texts[0]) >= CODE_DIGITS_MIN and all(each.isdecimal() and len(each) == len(texts[0]) for each in texts)
 
 
-def _upper_bound(values: Floats, counts: Ints, confirmed: Floats) -> float:
+def _bounds(values: Floats, counts: Ints, confirmed: Floats, share_max: float) -> tuple[float, float]:
+    """Return the least and the greatest value that are no outliers, if at most ``share_max`` are at each end."""
+    lowest = -_upper_bound(-values[::-1], counts[::-1], -confirmed, share_max)
+    return lowest, _upper_bound(values, counts, confirmed, share_max)
+
+
+def _upper_bound(values: Floats, counts: Ints, confirmed: Floats, share_max: float) -> float:
     """Return the last of the ascending ``values`` below the first gap that has no ``confirmed`` value beyond it."""
     below = np.cumsum(counts)
-    outliers_max = max(OUTLIER_SHARE_MAX * below[-1], OUTLIERS_ALLOWED)
+    outliers_max = max(share_max * below[-1], OUTLIERS_ALLOWED)
     first = int(np.searchsorted(below, outliers_max, side="right"))  # the other end may have outliers too
     heights = values - values[first]
     is_gap = (np.diff(values) > GAP_RANGES_MIN * heights[:-1]) & (below[-1] - below[:-1] <= outliers_max)

@@ -22,7 +22,13 @@ from scipy.special import logsumexp, softmax
 from synod.datasets.detection.cells import Column
 from synod.datasets.detection.dependencies import present_codes
 from synod.datasets.detection.labels import Labels
-from synod.datasets.detection.lookalikes import Lookalike, resemble_by_chance, value_lookalikes, word_lookalikes
+from synod.datasets.detection.lookalikes import (
+    Lookalike,
+    resemble_by_chance,
+    usual_spellings,
+    value_lookalikes,
+    word_lookalikes,
+)
 from synod.datasets.detection.predictions import Predictions
 from synod.datasets.detection.table import Bits, Floats, Table
 from synod.datasets.detection.values import CHARACTERS_MAX, form, shape
@@ -90,6 +96,8 @@ class Signals:
             for code, each in (self._words(k) | self._values(k)).items():
                 if each.is_certain and not each.is_variant:
                     suggested[code] = predictions.code(k, each.right)
+            for code, right in usual_spellings(column).items():
+                suggested[code] = predictions.code(k, right)
             if (suggested >= 0).any():
                 predictions.suggest(k, suggested[column.codes])
 

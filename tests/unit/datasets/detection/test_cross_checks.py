@@ -170,13 +170,28 @@ def test_labels_that_show_only_other_errors_hide_no_amount(kind):
     assert measured.precision >= 0.5
 
 
-def test_labels_keep_an_anomalous_amount_that_a_loose_regression_doubts_too():
+def test_a_long_tail_that_the_classifier_doubts_too_is_flagged_only_once_a_label_shows_an_error_in_it():
     deviations = np.random.default_rng(0).standard_t(3, 600)
     table, is_unusual = Table.of({"weight": (100 * np.exp(deviations / 10)).round(3)}), np.abs(deviations) > 5
-    predictions = Predictions(table, np.zeros((1, 600)))
-    CrossChecks(table, np.ones((1, 600), dtype=bool)).apply(Labels.from_cells([(0, 0, False, None)]), predictions)
-    assert (predictions.probabilities[0, is_unusual] >= 0.5).all()
-    assert check(table).sum() < is_unusual.sum() <= (predictions.probabilities >= 0.5).sum() < 60
+
+    def flagged(row, is_wrong):
+        predictions, labels = Predictions(table, np.zeros((1, 600))), Labels.from_cells([(row, 0, is_wrong, None)])
+        CrossChecks(table, np.ones((1, 600), dtype=bool)).apply(labels, predictions)
+        return predictions.probabilities[0] >= 0.5
+
+    assert flagged(0, False).sum() == check(table).sum() < is_unusual.sum()
+    found = flagged(int(is_unusual.argmax()), True)
+    assert found[is_unusual].all()
+    assert found.sum() < 60
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_prices_in_cents_are_found_among_widely_spread_prices_in_every_draw(seed):
+    prices = np.random.default_rng(seed).lognormal(2.5, 0.95, 1800).round(2)
+    prices[:20] *= 100
+    found = check({"price": prices})[0]
+    assert found[:20].sum() >= 10
+    assert found[20:].sum() <= 5
 
 
 def test_a_category_that_contradicts_its_text_is_found_with_a_suggestion():

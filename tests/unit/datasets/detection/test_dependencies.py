@@ -29,6 +29,27 @@ def test_without_labels_the_majority_of_a_group_finds_errors_and_suggests_values
     assert np.mean([each.suggestion == clean[each.column][each.row] for each in found.worst()]) > 0.85
 
 
+def believed(table):
+    table = Table.of(table)
+    return {each.text(table.names) for each in discover(table) if each.confidence > 0.5}
+
+
+def test_the_largest_city_of_a_state_does_not_make_its_other_cities_errors():
+    draw = Random(0)
+    states = [draw.randrange(80) for _ in range(1000)]
+    cities = [f"city {state}-{0 if draw.random() < 0.55 else draw.randint(1, 8)}" for state in states]
+    table = {"city": cities, "state": [f"s{each}" for each in states], "country": [f"c{each % 25}" for each in states]}
+    assert "city -> state" in believed(table)
+    assert "state -> city" not in believed(table)
+
+
+def test_recurring_exceptions_are_errors_among_sources_and_changes_among_years():
+    dirty, _ = offers(0.1, copied=True)
+    assert "product -> weight" in believed(dirty)
+    years = [str(2000 + int(shop.split()[1])) for shop in dirty["shop"]]
+    assert "product -> weight" not in believed(dirty | {"shop": years})
+
+
 def test_a_key_of_two_columns_is_discovered():
     draw = Random(0)
     prices = {(size, day): str(draw.randint(10, 99)) for size in "SML" for day in range(12)}

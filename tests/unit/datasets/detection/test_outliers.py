@@ -32,8 +32,9 @@ def test_outliers_are_found_although_all_labelled_rows_are_right():
         ([*range(10100, 10200), 94110], []),
         ([*TEMPERATURES, *range(900, 930)], []),
         ([0] * 200 + [3, 800], []),
+        (TEMPERATURES, [*range(-3000, -500, 100), *range(500, 3000, 100)]),
     ],
-    ids=["both ends", "decimal commas", "ratings", "postcodes", "a second group", "mostly zero"],
+    ids=["both ends", "decimal commas", "ratings", "postcodes", "a second group", "mostly zero", "many at both ends"],
 )
 def test_only_a_few_numbers_beyond_a_gap_are_outliers(usual, far):
     assert outliers(usual + far) == far

@@ -73,3 +73,10 @@ def test_names_that_resemble_each_other_by_chance_are_told_from_typos():
 def test_a_prefix_that_names_share_is_no_rare_case():
     column = Table.of({"town": ["McCook", "McAllen", "LakePlacid", *["Austin"] * 400]}).columns[0]
     assert [column.values[code] for code in np.flatnonzero(_rare_cases(column))] == ["LakePlacid"]
+
+
+def test_a_category_in_another_case_or_with_other_spaces_gets_the_usual_spelling_as_its_suggestion():
+    usual = Random(0).choices(["Retail", "Public Sector", "A+", "A-"], k=600)
+    wrong = {"RETAIL": "Retail", "Retail ": "Retail", "public  sector": "Public Sector", " a-": "A-"}
+    found = Detector({"segment": [*wrong, *usual]}).detect()
+    assert {each.value: each.suggestion for each in found.worst()} == wrong
