@@ -16,7 +16,7 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 from synod.metadata.api.live_run import LiveRun
 from synod.metadata.api.logged_run import LoggedRun, LoggedVersion
 from synod.metadata.assets.promotion_watch import PromotionWatch
-from synod.metadata.bulk_load import Load
+from synod.metadata.maintenance.bulk_load import Load
 from synod.metadata.maintenance.space.reports import Deletion, Usage
 from synod.metadata.model import (
     Artifact,

@@ -16,9 +16,8 @@ from synod.metadata.assets.protection import VersionProtection
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore
 from synod.metadata.backend import Backend
-from synod.metadata.bulk_load import Load
-from synod.metadata.delegation import delegate, facade
 from synod.metadata.legacy.migration import Migration
+from synod.metadata.maintenance.bulk_load import Load
 from synod.metadata.maintenance.file_methods import FileMaintenance
 from synod.metadata.maintenance.space.deleter import Deleter
 from synod.metadata.maintenance.space.gc import GarbageCollector
@@ -26,6 +25,7 @@ from synod.metadata.maintenance.space.usage import UsageReader
 from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import Artifact, Context, Execution, Ref
+from synod.metadata.model.delegation import delegate, facade
 from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.objects.history import ChangeReader
 from synod.metadata.objects.puts import Puts

@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Closed, Store
-from synod.metadata.bulk_load import Load
-from synod.metadata.delegation import facade
+from synod.metadata.maintenance.bulk_load import Load
 from synod.metadata.model import Change, Kind, Promotion, Ref
+from synod.metadata.model.delegation import facade
 from synod.metadata.model.errors import WrongState
 from synod.metadata.storage.database import PREFIX, select_prefix
 from synod.metadata.storage.keys import Keys

@@ -14,8 +14,8 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
 from replica.text.asset_names import split_name
 from synod.datasets.interfaces import OpenedVersion
-from synod.metadata.delegation import delegate, facade, forward
 from synod.metadata.model import COMPLETE, Artifact, Ref, Version
+from synod.metadata.model.delegation import delegate, facade, forward
 from synod.metadata.model.errors import WrongState
 from synod.metadata.runs.lifecycle.outputs import Output
 from synod.metadata.store import AsyncMetadata

@@ -10,8 +10,8 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec
 from replica.client.port import scheme_of
 from synod.metadata.api.connection import Connection
 from synod.metadata.api.logged_run import LoggedRun, LoggedVersion
-from synod.metadata.delegation import facade
 from synod.metadata.model import Artifact
+from synod.metadata.model.delegation import facade
 from synod.metadata.model.errors import WrongState
 from synod.metadata.model.results import Curves
 from synod.metadata.objects.params import nest

@@ -14,9 +14,9 @@ from typing import Any, Final, Self, overload
 from replica.client import AsyncStore, Options
 from replica.text.output import html_text, printable
 from synod.metadata.backend import Backend, BackendOwner
-from synod.metadata.delegation import delegate, facade
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, RUNNING, Artifact, Execution
 from synod.metadata.model.arguments import storable_text
+from synod.metadata.model.delegation import delegate, facade
 from synod.metadata.model.errors import InvalidValue, WrongState
 from synod.metadata.objects.input_records import EnclosingRun, enter_run, run_key
 from synod.metadata.runs.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End

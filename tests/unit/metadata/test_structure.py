@@ -11,6 +11,7 @@ import pytest
 
 import synod.metadata
 from synod.metadata import AsyncMetadata, Load, Metadata
+from synod.metadata.api.live_run import LiveRun
 from synod.metadata.model import Object
 
 
@@ -29,10 +30,11 @@ def test_delegated_coroutines_are_coroutine_functions():
 
 
 def test_only_errors_and_the_stored_objects_inherit_from_project_classes():
+    assert issubclass(LiveRun, synod.SyncRun)  # the manual gives this as the type of what `start_run` returns
     for found in pkgutil.walk_packages(synod.metadata.__path__, "synod.metadata."):
         if ".examples." not in found.name:
             for _, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
-                if cls.__module__ == found.name and not issubclass(cls, Exception | Object):
+                if cls.__module__ == found.name and not issubclass(cls, Exception | Object) and cls is not LiveRun:
                     assert not any(base.__module__.startswith(("synod.", "replica.")) for base in cls.__mro__[1:]), cls
 
 

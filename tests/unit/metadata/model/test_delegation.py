@@ -9,8 +9,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from synod.metadata import bulk_load, store
-from synod.metadata.delegation import delegate
+from synod.metadata import store
+from synod.metadata.maintenance import bulk_load
+from synod.metadata.model.delegation import delegate
 
 RESOLVED_BY_THE_METHOD = {"AliasStore.alias": {"ref", "if_current"}, "PromotionStore.rollback": {"if_current"}}
 

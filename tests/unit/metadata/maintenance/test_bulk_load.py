@@ -9,7 +9,7 @@ import pytest
 from replica.client import MaybeCommitted, Unavailable, connect_async
 from replica.kv.operations import Transaction
 from synod.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, SyncLoad, UnknownProperty, WrongState
-from synod.metadata.bulk_load import IN_FLIGHT
+from synod.metadata.maintenance.bulk_load import IN_FLIGHT
 from synod.metadata.maintenance.check import check
 from synod.metadata.storage.transaction import OPERATIONS_MAX
 from tests.unit.metadata.flaky import Flaky

@@ -17,9 +17,9 @@ from typing import Any, Final, Self, TypeAlias
 import msgspec
 
 from synod.metadata.backend import BackendOwner
-from synod.metadata.delegation import delegate, facade
 from synod.metadata.model import AnyObject, EdgeKind, Kind
 from synod.metadata.model.arguments import as_text
+from synod.metadata.model.delegation import delegate, facade
 from synod.metadata.model.errors import UnitTooLarge, UnknownProperty
 from synod.metadata.objects.puts import Puts
 from synod.metadata.objects.writer import LINEAGE, new_object
