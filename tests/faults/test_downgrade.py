@@ -15,6 +15,7 @@ from replica.kv.features import SUPPORTED_LEVEL
 from replica.last_release import LAST_RELEASE, LAST_RELEASE_LEVEL
 from replica.storage.data_directory import FORMAT_VERSION
 from synod.cli import main
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.releases import (
     RELEASE_0_10,
     released_sources,

@@ -12,7 +12,7 @@ from deploy.administration.members import Members
 from replica.client import connect_async
 from replica.verification import Verdict, check
 from tests.faults.kill_keyed_support import WORKERS, Load
-from tests.faults.watch_kill_support import LAST_KEY, follow
+from tests.faults.watch_kill_support import FIRST_WRITE, LAST_KEY, follow
 from tests.support.load import IncrementClient
 from tests.support.nodes import eventually
 
@@ -115,7 +115,7 @@ async def under_load(cluster, steps):
         assert (await store.transaction([lock.condition], [])).succeeded
         last = (await store.put(LAST_KEY, b"")).revision
         await watcher
-    assert sorted(seen) == list(range(1, last + 1))
+    assert sorted(seen) == list(range(FIRST_WRITE, last + 1))
     await load.end()
     assert not load.torn
     report = check(load.recorder.history())

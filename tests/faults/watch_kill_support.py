@@ -10,12 +10,14 @@ from tests.support.nodes import WAIT_TIMEOUT_S
 
 LAST_KEY = b"the end"
 """The key that is written last. A watch may deliver it before the writer gets its reply."""
+FIRST_WRITE = 2
+"""A new cluster records its retention policy at revision 1."""
 
 
 async def follow(store: AsyncStore, seen: dict[int, WatchBatch], rng: random.Random) -> None:
-    """Watch from revision 1 until `LAST_KEY`, with random pauses, and resume after compactions."""
-    watch = store.watch(revision=1)
-    last = 0
+    """Watch from the first write until `LAST_KEY`, with random pauses, and resume after compactions."""
+    watch = store.watch(revision=FIRST_WRITE)
+    last = FIRST_WRITE - 1
     while last not in seen or seen[last].events[0].key != LAST_KEY:
         try:
             async with asyncio.timeout(WAIT_TIMEOUT_S):

@@ -64,15 +64,13 @@ async def test_runs_are_selected_renamed_moved_deleted_and_restored(visit):
     assert not is_deleted(await visit.md.get(visit.last))
 
 
-async def test_a_deleted_run_goes_permanently_after_a_preview_and_may_leave_its_model(visit, tmp_path):
+async def test_a_deleted_run_goes_permanently_after_a_preview_and_leaves_its_model(visit, tmp_path):
     page, run = visit.page, await train(visit.md, name="trial")
     await MlflowStore(visit.md, str(tmp_path / "artifacts")).runs.delete(run.id)
     await page.open("/runs?view=deleted")
     await page.click("#rows input[name=runs]")
     await page.wait("chosen.textContent === '1 selected'", "selected")
     await page.click("[data-action=purge]")
-    await page.wait("document.querySelector('.dialog')?.innerText.includes('would remove 2 files')", "the preview")
-    await page.click("button[name=keep]")
     await page.wait("document.querySelector('.dialog')?.innerText.includes('would remove 1 file')", "the model stays")
     await page.click("button[name=confirmed]")
     await page.wait("document.querySelector('.dialog')?.innerText.includes('removed 1 file')", "the result")

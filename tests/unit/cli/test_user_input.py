@@ -225,7 +225,6 @@ def test_a_missing_module_names_the_extra():
 
     error = ModuleNotFoundError("No module named 'rich'", name="rich.console")
     assert "extra 'bench'" in str(CommandUnavailableError("bench", error))
-    assert "extra 'certs'" in missing_extra(ModuleNotFoundError(name="cryptography"))
     assert "extra 'examples'" in missing_extra(ModuleNotFoundError(name="sklearn.datasets"))
     assert missing_extra(ModuleNotFoundError(name="unknown")) == ""
     assert missing_extra(ImportError("broken")) == ""

@@ -59,10 +59,10 @@ def test_a_replica_serves_and_stops_while_its_pipe_is_full(tmp_path):
             os.write(writer, bytes(4096))
     os.set_blocking(writer, True)
     peer, client = free_addresses(2)
-    settings = {"CLUSTER": "test", "REPLICA": "1", "DATA": str(tmp_path / "data"), "BOOTSTRAP": "true"}
+    settings = {"CLUSTER": "test", "REPLICA": "1", "DATA": str(tmp_path / "data")}
     settings |= {"MEMBERS": f"1={peer}/{client}", "LISTEN_PEER": peer, "LISTEN_CLIENT": client}
     environment = os.environ | {f"SYNOD_{name}": value for name, value in settings.items()}
-    command = [sys.executable, "-m", "synod.cli", "serve"]
+    command = [sys.executable, "-m", "synod.cli", "serve", "--bootstrap"]
     with subprocess.Popen(command, env=environment, stdout=writer, stderr=writer) as replica:
         try:
             with synod.connect(client, timeout_s=2 * WAIT_TIMEOUT_S) as store:

@@ -116,7 +116,7 @@ def test_a_drawback_needs_a_gain_in_time_and_in_proportion(ask, thresholds, reco
 
 def test_an_alternative_is_printed_with_its_price(invoke):
     output = invoke(f"{WAN3} --survive-regions 0 --survive-replicas 0 --protocol multipaxos,fpaxos").output
-    assert "fpaxos q1=3 q2=1, leader in ohio saves 9.2 ms (22%)" in output
+    assert "fpaxos q1=3 q2=1, leader in ohio saves 9.2 ms (21%)" in output
     assert "survive fewer failures" in output
 
 

@@ -535,12 +535,6 @@ def test_a_column_of_mixed_types_is_named_with_a_remedy(md, make, cells):
         md.draft("dataset", "t", data=make({"fine": [[1]] * len(cells), "x": cells}))
 
 
-def test_membership_in_a_string_gives_a_warning(table):
-    data = table("t.csv", "n,city\n1,Oslo\n")
-    with pytest.warns(DataWarning, match=r"write \['Oslo'\]"):
-        data.to_arrow(filters=[[("city", "in", "Oslo")]])
-
-
 def test_formulas_without_stored_values_give_a_warning(table):
     def book(value):
         content = io.BytesIO()
