@@ -27,6 +27,11 @@ FLUSH_BYTES_PER_S: Final = 20 << 20
 """The console answers once the file is durable, which may take this slow a disk."""
 
 
+def answer_timeout_s(file_bytes: int) -> float:
+    """Return how long a console may take to store a file."""
+    return ANSWER_TIMEOUT_S + min(file_bytes / FLUSH_BYTES_PER_S, 10 * ANSWER_TIMEOUT_S)
+
+
 class ConsoleUpload:
     """One file. Its bytes are read from the disk for each attempt, so that little is in memory."""
 
@@ -50,7 +55,7 @@ class ConsoleUpload:
             {"digest": file.digest},
             headers={"Content-Length": str(file.size)},
             body=lambda: self._read(0, file.size),
-            timeout_s=ANSWER_TIMEOUT_S + min(file.size / FLUSH_BYTES_PER_S, 10 * ANSWER_TIMEOUT_S),
+            timeout_s=answer_timeout_s(file.size),
         )
         return None
 

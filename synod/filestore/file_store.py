@@ -1,14 +1,15 @@
-"""Verified, atomic copying of local files to their storage location."""
+"""Verified, atomic copying of files to their storage location."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from replica.files.atomic_files import AtomicFile
+from replica.files.scratch_files import scratch_file
 from synod.filestore.digests import ProgressMeter, for_each, matches, metered
 from synod.filestore.errors import Changed, ContentError, NoBucket, NoData, WriteFailed
 from synod.filestore.files import File
@@ -29,12 +30,17 @@ def unique_name(name: str, digest: str) -> str:
 
 def store_files(origin: Source, target: Source, files: Sequence[File], meter: ProgressMeter, *, owned: bool) -> None:
     """Copy files from one directory to another; see `store_file`."""
-    fsync = len(files) <= FSYNC_FILES_MAX or not hasattr(os, "sync")
 
-    def store(file: File) -> None:
+    def store(file: File, fsync: bool) -> None:
         store_file(origin.child(file.name), target.child(file.name), file, meter, owned=owned, fsync=fsync)
 
-    for_each(store, files, remote=target.path is None)
+    for_each_durably(store, files, target)
+
+
+def for_each_durably(store: Callable[[File, bool], None], files: Sequence[File], target: Source) -> None:
+    """Call ``store`` with each file, and with whether it must flush it. Afterwards all are durable in ``target``."""
+    fsync = len(files) <= FSYNC_FILES_MAX or not hasattr(os, "sync")
+    for_each(lambda file: store(file, fsync), files, remote=target.path is None)
     if not fsync and target.path is not None:
         os.sync()
 
@@ -49,7 +55,7 @@ def store_file(
     fsync: bool = True,
     overwrite: bool = False,
 ) -> None:
-    """Copy a local file, unless the target already has it. A file on a web server is only compared.
+    """Copy a file, unless the target already has it. A file on a web server is only compared.
 
     If ``owned``, the target's name contains the digest, so different content there is a broken copy and is replaced.
     With ``overwrite``, the target is replaced without being read.
@@ -70,6 +76,11 @@ def store_file(
                     raise
             if file.executable:
                 set_executable(target.path, executable=True)
+        elif origin.path is None:
+            with scratch_file() as scratch:  # the drivers upload from a disk
+                scratch.writelines(_stream_verified(origin, file))
+                scratch.flush()
+                store_file(Source(scratch.name), target, file, meter, owned=owned, overwrite=True)
         elif target.console is not None:
             from synod.filestore.console_upload import ConsoleUpload
 

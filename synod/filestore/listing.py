@@ -64,8 +64,13 @@ def list_files(directory: Source, *, hidden: bool) -> Listing:
         raise AccessDenied(f"access to {error.filename or directory.uri} is denied: check its permissions") from None
     if not listing.names:
         raise NoData("; ".join([f"there is no file in {directory.path or directory.uri}", *listing.warnings]))
-    listing.names.sort(key=lambda name: name.replace("/", "\0"))
+    listing.names.sort(key=path_order)
     return listing
+
+
+def path_order(name: str) -> str:
+    """Return the key that sorts relative paths by their components."""
+    return name.replace("/", "\0")
 
 
 def _list_local(root: str, ignored: str) -> Listing:

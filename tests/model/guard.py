@@ -63,7 +63,7 @@ REASONS = {
         DELETE traces/{trace_id}/assessments/{assessment_id}
     """,
     "it decides only how the bytes of other calls travel; see tests/integration/console/test_file_transfer.py": """
-        md root, PUT /api/synod/files/content, DELETE /api/synod/files/content
+        md root, PUT /api/synod/files/content, PUT /api/synod/files/copy, DELETE /api/synod/files/content
     """,
     "it ends a whole store; see tests/integration/access/test_team_removal.py": "DELETE /api/synod/files/team",
     "it writes a URL that only the console's menu reads; see tests/unit/console/tables/test_sweeps.py": """

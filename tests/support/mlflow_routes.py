@@ -162,6 +162,10 @@ WRITES = {
     f"PATCH {ASSESSMENT}": Sample(ASSESSED | {"assessment": feedback(value=2), "update_mask": "feedback"}),
     f"DELETE {ASSESSMENT}": Sample(ASSESSED),
     f"PUT {NATIVE}content": Sample({"path": f"{STORE}/1/f-$run/empty", "digest": EMPTY}),
+    f"PUT {NATIVE}copy": Sample(
+        {"path": f"{STORE}/1/d-$run/empty", "source": f"{STORE}/1/f-$run/empty", "digest": EMPTY},
+        after=f"PUT {NATIVE}content",
+    ),
     f"DELETE {NATIVE}team": Sample({"team": "gone"}),
     f"DELETE {NATIVE}content": Sample({"path": f"{STORE}/traces/missing"}),
     f"PUT {FILE}": Sample({"path": f"{DIRECTORY}/new.txt"}),

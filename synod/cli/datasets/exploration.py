@@ -16,7 +16,7 @@ from synod.cli.datasets.diff_limits import Limits, check_limits, limit_options, 
 from synod.cli.datasets.gate import exit_unless_passed, record_checks
 from synod.cli.datasets.read_options import printing_warnings
 from synod.cli.datasets.reporting import quote_padded
-from synod.cli.datasets.stores import open_metadata, open_version, record_option, recording
+from synod.cli.datasets.stores import open_metadata, open_version, recording
 from synod.cli.datasets.versions import content_errors
 from synod.cli.md.common import store_options
 
@@ -28,6 +28,11 @@ MISSING_CHANGE_MIN: Final = 0.05
 """A smaller change in the share of missing values is only in the JSON output."""
 
 _split = click.option("--split", metavar="NAME", help="Only this split, such as train.")
+_record = click.option(
+    "--record/--no-record",
+    default=False,
+    help="Store the result, which has values from the data, as an annotation of the version. Default: off.",
+)
 
 
 @click.command()
@@ -42,7 +47,7 @@ _split = click.option("--split", metavar="NAME", help="Only this split, such as 
     metavar="N",
     help="Duplicates and leaks to name.",
 )
-@record_option
+@_record
 @store_options
 @printing_warnings
 def profile(
@@ -71,7 +76,7 @@ def profile(
     "--limit", type=click.IntRange(min=0), default=5, show_default=True, metavar="N", help="Examples of each kind."
 )
 @limit_options
-@record_option
+@_record
 @store_options
 @printing_warnings
 def diff(

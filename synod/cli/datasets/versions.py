@@ -45,10 +45,13 @@ def content_errors(*, as_json: bool) -> Iterator[None]:
 @click.argument("data")
 @click.option("--kind", type=click.Choice(KINDS), default="dataset", show_default=True)
 @click.option("--of", "parts", multiple=True, metavar="NAME@VERSION", help="A version it is based on; repeatable.")
-@click.option("--uri", default="", help="Copy the data here; by default they stay in place.")
+@click.option("--uri", default="", help="Copy the data here, and not to the artifact root.")
 @click.option(
-    "--copy/--no-copy", default=None, help="Publish a copy in the store's files, so that DATA may change afterwards."
+    "--copy/--no-copy",
+    default=None,
+    help="With --no-copy, point at DATA, which then must never change. Default: copy local files, and not a URI.",
 )
+@click.option("--add", is_flag=True, help="Keep the files of the latest version, and add those of DATA.")
 @click.option("--key", multiple=True, metavar="COLUMN", help="A column of the rows' primary key.")
 @click.option(
     "--unique/--no-unique", default=True, help="With --no-unique, an annotation may have several rows per key."
@@ -68,6 +71,7 @@ def publish(
     uri: str,
     key: tuple[str, ...],
     copy: bool | None,
+    add: bool,
     unique: bool,
     inherit: bool | None,
     bump: Any,
@@ -77,25 +81,23 @@ def publish(
 ) -> None:
     """Publish DATA, a file, a directory or a URI, as the next version of NAME.
 
-    The data are checksummed, so a reader gets exactly what was published, or an error. A table's format is detected,
+    Local files are copied and checksummed, so a reader gets exactly what was published. A table's format is detected,
     with a warning for each guess; the flags override that, and are stored with the version.
     """
     if uri and copy is False:
         raise click.UsageError("--uri copies the data, so it cannot be used with --no-copy")
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json, create=True) as metadata:
-        from synod.datasets.content.publishing.publisher import in_place_note
+        from synod.datasets.content.publishing.publisher import is_in_place
 
         of = [metadata.resolve(each) for each in parts]
-        content = {"data": data, "key": key or None, "options": options, "inherit": inherit}
-        made = metadata.draft(kind, name, of=of, uri=uri, copy=bool(copy), unique=unique, publish=bump, **content)
-        note = in_place_note(data, made.uri)
+        content = {"data": data, "key": key or None, "options": options, "inherit": inherit, "add": add}
+        made = metadata.draft(kind, name, of=of, uri=uri, copy=copy, unique=unique, publish=bump, **content)
+        in_place = is_in_place(data, made.uri)
     if as_json:
-        facts = {"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest, "in_place": bool(note)}
+        facts = {"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest, "in_place": in_place}
         click.echo(json_text(facts))
         return
     click.echo(printable(f"published {made.name}"))
-    if note and copy is None:
-        click.echo(printable(f"Note: {note}. --copy publishes a copy."), err=True)
 
 
 @click.command()

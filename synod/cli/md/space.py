@@ -147,17 +147,18 @@ def delete(
 @keep_files_option
 @store_options
 def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> None:
-    """Remove the files and properties of an archived version or a draft. Its number and lineage stay.
+    """Erase the files and properties of an archived version or a draft, also from its history.
 
-    So does its history, which has the earlier properties.
+    A data set takes its saved profiles, diffs and findings with it, and its rows in this machine's cache. The number
+    and the lineage stay, and the report says what else remains. A purge can be repeated.
     """
     from synod.metadata.backend import Backend
     from synod.metadata.maintenance.space.deleter import default_policy, purge_artifact
 
     async def run(store: AsyncStore) -> Deletion:
         backend = Backend(store, prefix=connection["prefix"])
-        policy = None if keep_files else await default_policy(backend.db, None)
-        return (await purge_artifact(backend, target, policy))[1]
+        policy = await default_policy(backend.db, None)
+        return (await purge_artifact(backend, target, policy, remove_files=not keep_files))[1]
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         target = require_unique(metadata, ref, metadata.lookup(ref))

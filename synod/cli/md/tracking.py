@@ -179,16 +179,16 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or a run's file or directory NAME, and print its path."""
     from synod.datasets.content import ContentError
-    from synod.metadata.api.run_names import find_files
+    from synod.metadata.api.run_names import plan_download
     from synod.metadata.tracking.artifacts.files import fetch_files
 
     try:
         with open_metadata(as_json=as_json, **connection) as metadata:
-            artifact, options = find_files(metadata, ref, name, None)
-        path = fetch_files(artifact, target, options)
+            planned = plan_download(metadata, ref, name, target, None)
+        path = fetch_files(*planned)
     except ContentError as error:
         fail(error, FAILED)
-    click.echo(json_text({"path": str(path), "id": artifact.id}) if as_json else printable(str(path)))
+    click.echo(json_text({"path": str(path), "id": planned.found.id}) if as_json else printable(str(path)))
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

@@ -34,6 +34,8 @@ from synod.console.artifacts.scope import ArtifactScope
 from synod.console.artifacts.team_files import measure_team, remove_team_files
 from synod.datasets.content.storage.console_client import API, API_HEADER
 from synod.filestore.errors import NoData
+from synod.filestore.files import File
+from synod.filestore.reuse import reuse_file
 from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import SHA256, hash_file, stat
 from synod.metadata.backend import Backend
@@ -75,6 +77,7 @@ class FileApi:
             ("GET", "listing", self._list),
             ("GET", "content", self._read),
             ("PUT", "content", self._write),
+            ("PUT", "copy", self._copy),
             ("DELETE", "content", self._remove),
         ]
         if self._root.s3 is not None:
@@ -200,6 +203,24 @@ class FileApi:
         finally:
             await asyncio.shield(asyncio.gather(writing, asyncio.to_thread(file.discard), return_exceptions=True))
 
+    async def _copy(self, backend: Backend, request: Request, path: str) -> None:
+        """Add a file of another upload to an upload, so that the client need not send it again."""
+        source, digest = check_path(request.query_params.get("source", "")), request.query_params.get("digest", "")
+        revision = await backend.db.revision()
+        await ArtifactScope(self._root, backend, revision).require(source)
+        if not (_is_in_upload(source) and _is_in_upload(path) and SHA256.match(digest)):
+            raise InvalidValue("a copy names the digest of a file, and its paths in two uploads. Nothing was stored")
+        if await self._is_stored(backend, path, revision):
+            raise AlreadyExists(f"a file is at {path!r}, and was not changed")
+        await asyncio.to_thread(self._reuse, source, path, digest)
+
+    def _reuse(self, source: str, path: str, digest: str) -> None:
+        size, stored = self._stat(source)["size"], self._source(source)
+        self._root.check_new_file(path)
+        is_intact = stored.path is not None or hash_file(stored) == digest  # `reuse_file` reads only a local file
+        if not (is_intact and reuse_file(stored, self._source(path), File(source, size, digest))):
+            raise InvalidValue(f"{source!r} has other content, or cannot be copied here. Nothing was stored: send it")
+
     async def _begin_parts(self, backend: Backend, request: Request, path: str) -> object:
         if await self._is_stored(backend, path):
             raise AlreadyExists(f"a file is at {path!r}, and was not changed")
@@ -229,17 +250,16 @@ class FileApi:
             await ArtifactScope(self._root, backend, revision).require(path, write=True)
         await asyncio.to_thread(self._s3.abort, path, request.query_params.get("upload", ""))
 
-    async def _is_stored(self, backend: Backend, path: str) -> bool:
+    async def _is_stored(self, backend: Backend, path: str, revision: int = 0) -> bool:
         """Return True if a file exists. If not, check that the caller may add it."""
-        revision, group = await backend.db.revision(), parse_path(f"/{path}")
+        revision, group = revision or await backend.db.revision(), parse_path(f"/{path}")
         if is_pinned(f"/{path}"):
             copy = await read_copy_for_change(backend, path, revision)
             if copy is None or copy.state != "copying":
                 raise PermissionDenied(f"{path!r} is not in a copy that is being pinned. Nothing was stored")
             return await asyncio.to_thread(self._root.stat, path) is not None
         await ArtifactScope(self._root, backend, revision).require(path, write=True)
-        is_upload = group is not None and (group.kind, group.root) == ("upload", "/") and bool(group.inner)
-        if not (is_upload or (group is None and _TRACE_FILE.match(path))):
+        if not (_is_in_upload(path) or (group is None and _TRACE_FILE.match(path))):
             raise PermissionDenied(f"{path!r} is not in the directory of an upload. Nothing was stored")
         if (entry := await asyncio.to_thread(self._root.stat, path)) is not None and not entry.is_directory:
             return True
@@ -277,6 +297,11 @@ class FileApi:
 
     def _stored(self, path: str) -> StoredDirectory:
         return StoredDirectory(to_location(self._root.uri), path, None)
+
+
+def _is_in_upload(path: str) -> bool:
+    group = parse_path(f"/{path}")
+    return group is not None and (group.kind, group.root) == ("upload", "/") and bool(group.inner)
 
 
 def _write_all(file: PendingFile, chunks: list[bytes]) -> None:

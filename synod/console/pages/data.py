@@ -21,7 +21,7 @@ from synod.console.artifacts.data_roots import DataRoots
 from synod.console.rendering import render_page
 from synod.console.web.teams import team_of
 from synod.datasets.content import ContentError, Data
-from synod.datasets.content.cache import Cache, default_cache_directory
+from synod.datasets.content.cache import TEAM_CACHES, Cache, default_cache_directory
 from synod.datasets.exploration import Diff, Profile, diff, profile
 from synod.datasets.exploration.lineage import recorded
 from synod.datasets.interfaces import MADE_BY, is_report
@@ -150,7 +150,7 @@ async def _read_data(request: Request, version: Artifact, revision: int, values:
 
 def _team_cache(team: str, incarnation: str) -> Cache:
     """Return a team's data cache, after emptying that of an earlier team of its name."""
-    directory = default_cache_directory() / "teams" / team
+    directory = default_cache_directory() / TEAM_CACHES / team
     owner = directory.with_suffix(".owner")
     with _TEAM_CACHES_LOCK:
         if not owner.exists() or owner.read_bytes() != incarnation.encode():

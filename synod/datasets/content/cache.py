@@ -19,20 +19,24 @@ import errno
 import hashlib
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from replica.files.atomic_files import write_atomically
+from replica.files.atomic_files import TEMPORARY_SUFFIX, write_atomically
 from replica.files.file_locks import best_effort_lock
 from synod.datasets.lru_directory import LruDirectory
 from synod.filestore.errors import ContentError
 
 CACHE_VARIABLE: Final = "SYNOD_DATA_CACHE"
 
+TEAM_CACHES: Final = "teams"
+"""The directory, in the default cache, of the caches that a console keeps for teams."""
+
 BYTES_MAX: Final = 16 << 30
 
+_DERIVED: Final = "derived"
 _DISK_FULL: Final = {errno.ENOSPC, errno.EDQUOT}
 
 _log = logging.getLogger("synod.datasets")
@@ -92,13 +96,33 @@ class Cache:
                 ) from error
             _log.warning("cannot add a block to the cache %s: %s", self.folder, error.strerror)
 
+    def remove(self, digests: Iterable[str]) -> None:
+        """Remove blocks, if they are here. Any writer can put other text than a digest into a manifest."""
+        for digest in filter(str.isalnum, digests):
+            with suppress(FileNotFoundError, IsADirectoryError):
+                (self._blocks.path / _block_path(digest)).unlink()
+
+    def remove_all_blocks(self) -> None:
+        """Remove every block and derived file."""
+        for path in _complete_files(self._blocks.path):
+            path.unlink(missing_ok=True)
+
+    def remove_computed(self, *, keep_note: Callable[[bytes], bool]) -> None:
+        """Remove every derived file, and the notes except those that ``keep_note`` accepts."""
+        for path in _complete_files(self._blocks.path / _DERIVED):
+            path.unlink(missing_ok=True)
+        for path in _complete_files(self._notes):
+            with suppress(FileNotFoundError):
+                if not keep_note(path.read_bytes()):
+                    path.unlink()
+
     def derived(self, about: str, write: Callable[[Any], None]) -> Path:
         """Return the path of a file derived from verified data, calling ``write`` to create it if necessary.
 
         ``about`` is its cache key. One process writes the file, and each later call verifies its digest. It counts
         towards the size limit. Raises `ContentError` if the disk is full.
         """
-        name = f"derived/{_hash_key(about)}"
+        name = f"{_DERIVED}/{_hash_key(about)}"
         with self._locked(f"derived-{_hash_key(about)[:2]}"):  # not `alone`: writing fetches blocks, which locks that
             with suppress(FileNotFoundError):
                 if _file_digest(path := self._blocks.find(name)) == self.note(name):
@@ -136,6 +160,12 @@ class Cache:
             with suppress(OSError):  # a lock only avoids duplicate work
                 stack.enter_context(best_effort_lock(self._locks / name))
             yield
+
+
+def _complete_files(directory: Path) -> Iterator[Path]:
+    """Yield the files below a directory, except those that another process may be writing."""
+    for parent, _, names in os.walk(directory):
+        yield from (Path(parent, name) for name in names if not name.endswith(TEMPORARY_SUFFIX))
 
 
 def _file_digest(path: Path) -> bytes:

@@ -549,7 +549,10 @@ class Data:
         """
         if isinstance(filters, Iterator):  # they are read more than once
             filters = list(filters)
-        return Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
+        rows = Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
+        if filters is None and self.parts:  # a filter may select a split by its column
+            rows.mixed_splits = self._mixed_splits(self._row_joins)
+        return rows
 
     def by_file(self, *, transform: Transform | None = None, all_files: bool = False) -> FileSamples:
         """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``.
@@ -563,17 +566,26 @@ class Data:
                 only the labels of class directories.
         """
         if all_files:
-            return self._every_file(transform)
-        if not self._file_joins:
+            files = self._every_file(transform)
+        elif not self._file_joins:
             files = self._unjoined_files(transform)
-            with suppress(NotATable, MissingLibrary):
-                if self._split is None and len(splits := self._base._split_files) > 1:
-                    files.mixed_splits = tuple(splits)
-            return files
-        from synod.datasets.content.tables.packages import apply
+        else:
+            from synod.datasets.content.tables.packages import apply
 
-        files = self._unjoined_files(None)
-        return JoinedFiles(files, *apply(self._selecting(self._file_joins), files.describe()), transform)
+            base = self._unjoined_files(None)
+            files = JoinedFiles(base, *apply(self._selecting(self._file_joins), base.describe()), transform)
+        with suppress(NotATable, MissingLibrary):
+            files.mixed_splits = self._mixed_splits([] if all_files else self._file_joins)
+        return files
+
+    def _mixed_splits(self, joins: list[JoinedTable]) -> tuple[str, ...]:
+        """Return the splits whose samples are read together, given the package's parts that apply; none if just one."""
+        splits = [each for each in joins if each.is_split]
+        if self._split is not None or (splits and self._package_split is not None):
+            return ()
+        # A part that only lists samples is a selection itself, and the parts overrule the directories.
+        names = max((tuple(each.split_names) for each in splits), key=len) if splits else tuple(self._base._split_files)
+        return names if len(names) > 1 and all(each.names for each in splits) else ()
 
     def _every_file(self, transform: Transform | None) -> FileSamples:
         base = self._base

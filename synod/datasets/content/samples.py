@@ -27,6 +27,7 @@ from synod.datasets.content.layouts.class_directories import ClassLabels
 from synod.datasets.content.manifest import PATH
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
+from synod.filestore.errors import ContentError
 from synod.filestore.files import File
 
 Transform = Callable[[dict[str, Any]], Any]
@@ -105,7 +106,7 @@ class Samples(ABC):
         world_size: int | None = None,
         remainder: Literal["keep", "drop", "pad"] = "keep",
     ) -> Shard:
-        """Return this rank's share of the samples. Logs a warning if they are the files of several splits.
+        """Return this rank's share of the samples. Raises `ContentError` if they are those of several splits.
 
         A shard replaces a ``DistributedSampler``. Lightning and Trainer add their own, so give them all samples.
 
@@ -119,9 +120,10 @@ class Samples(ABC):
         if (rank is None) != (world_size is None):
             raise ValueError("give both rank and world_size, or neither")
         rank, world_size = _distributed() if rank is None or world_size is None else (rank, world_size)
-        if self.mixed_splits:
-            splits = ", ".join(self.mixed_splits)
-            _log.warning("this shard mixes the splits %s; for a training, select one with split(NAME)", splits)
+        if splits := self.mixed_splits:
+            raise ContentError(
+                f"a shard would mix the splits {', '.join(splits)}: choose one with split({splits[0]!r})"
+            )
         return Shard(self, seed, rank, world_size, remainder)
 
 

@@ -8,10 +8,9 @@ Neither imports NumPy, pandas or Arrow. Only remote locations need an optional d
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -22,9 +21,10 @@ from replica.text.asset_names import without_version
 from synod.datasets.content.cache import Cache
 from synod.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest
 from synod.datasets.content.publishing.external_manifest import store_manifest
-from synod.datasets.content.reading.download_target import CacheTarget, UserTarget
+from synod.datasets.content.reading.download_target import CacheTarget, UserTarget, cached_download
 from synod.datasets.content.reading.downloader import Downloader
 from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.reading.other_versions import OtherVersion
 from synod.filestore.digests import Progress, ProgressMeter, digest_file
 from synod.filestore.errors import ContentError, NoData, UnsafeName, warn_about
 from synod.filestore.file_store import (
@@ -141,6 +141,7 @@ def download(
     cache: Cache | None = None,
     storage_options: Mapping[str, Any] | None = None,
     locations: Mapping[str, Source] | None = None,
+    others: Sequence[OtherVersion] = (),
 ) -> Path:
     """Copy an artifact's files to this machine through the cache, and return the path of the file or directory.
 
@@ -158,6 +159,7 @@ def download(
         cache: the block cache; by default ``Cache()``.
         storage_options: passed to fsspec.
         locations: the sources of the files that are not below ``uri``, by name.
+        others: the other versions of a data set. Their unmodified files in ``target`` go too, if they are copies.
 
     Raises:
         Changed: the stored bytes differ from those that were uploaded.
@@ -176,15 +178,11 @@ def download(
         check_name(file.name)
     destination: CacheTarget | UserTarget
     if target is None:
-        # All that `CacheTarget` compares, so that no other manifest replaces files that a process is using.
-        identity = ascii(
-            (stored.is_directory, [(file.name, file.size, file.digest, file.executable) for file in files])
-        )
-        root = cache.folder.resolve() / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
+        root = cached_download(cache, stored)
         destination = CacheTarget(root, files)
     else:
         root = Path(os.path.realpath(os.path.expanduser(target)))
         series = without_version(label) or ("" if stored.is_directory else files[0].name)
-        destination = UserTarget(root, files, cache, series, directory=stored.is_directory)
+        destination = UserTarget(root, files, cache, series, directory=stored.is_directory, others=others)
     Downloader(stored, destination, ProgressMeter(progress, sum(file.size for file in files))).run()
     return root if stored.is_directory else root / files[0].name

@@ -23,7 +23,7 @@ from synod.metadata.api.connection import (
 )
 from synod.metadata.api.live_run import LiveRun
 from synod.metadata.api.logged_run import LoggedRun, LoggedVersion, read_logs
-from synod.metadata.api.run_names import find_files
+from synod.metadata.api.run_names import plan_download
 from synod.metadata.assets.promotions import PROMOTIONS_MAX
 from synod.metadata.backend import Backend
 from synod.metadata.metrics.points import validate_step
@@ -442,10 +442,10 @@ def download(
         'weights 2'
     """
     ref, endpoints, prefix = _locate(ref, endpoints, prefix)
-    artifact, options = with_connection(
-        endpoints, lambda store: find_files(Metadata(store, prefix=prefix), ref, name, storage_options)
+    planned = with_connection(
+        endpoints, lambda store: plan_download(Metadata(store, prefix=prefix), ref, name, target, storage_options)
     )
-    return fetch_files(artifact, target, options)
+    return fetch_files(*planned)
 
 
 def logs(

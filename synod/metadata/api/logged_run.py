@@ -16,7 +16,7 @@ from synod.datasets.checks.results import Check, Report, Verdict, verdict_of
 from synod.metadata.api.checks import record_if_allowed, run_sql
 from synod.metadata.api.connection import Connection, on_backend
 from synod.metadata.api.guest import join_as_guest
-from synod.metadata.api.run_names import find_files, find_run
+from synod.metadata.api.run_names import find_run, plan_download
 from synod.metadata.assets.media_names import parse_media_name
 from synod.metadata.backend import Backend
 from synod.metadata.metrics.names import flatten_metric, is_system_metric
@@ -238,8 +238,8 @@ class LoggedRun:
 
     def download(self, name: str = ".", *, target: str | os.PathLike[str] | None = None) -> Path:
         """Download a file or directory, by default all, and return its local path. See `synod.download`."""
-        files, options = self._connection.call(lambda md: find_files(md, self.id, name, self._storage_options))
-        return fetch_files(files, target, options)
+        planned = self._connection.call(lambda md: plan_download(md, self.id, name, target, self._storage_options))
+        return fetch_files(*planned)
 
     def table(self, name: str, *, step: int | None = None) -> pd.DataFrame:
         """Return the table that was logged under a name: at ``step``, or by default the last one.
@@ -519,8 +519,8 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
 
     def download(self, *, target: str | os.PathLike[str] | None = None) -> Path:
         """Download its files, and return their local path. See `synod.download`."""
-        files, options = self._connection.call(lambda md: find_files(md, self.id, None, self._storage_options))
-        return fetch_files(files, target, options)
+        planned = self._connection.call(lambda md: plan_download(md, self.id, None, target, self._storage_options))
+        return fetch_files(*planned)
 
     def open(self) -> Data:
         """Open a data set's files and the table in them: ``version.open().to_pandas()``. Nothing is read yet."""

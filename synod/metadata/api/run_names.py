@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from replica.client import AsyncStore
 from synod.metadata.api.connection import on_backend
@@ -12,6 +13,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.model import (
     ACTIVE_FILTER,
     EXPERIMENT,
+    MODEL_TYPE,
     AnyObject,
     Artifact,
     Execution,
@@ -20,6 +22,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_text
 from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.query.filters import quote_text
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.sync import Metadata
@@ -87,6 +90,15 @@ def hides_run(metadata: Metadata, text: str, found: AnyObject, *, at: int | None
     return bool(metadata.find(None, source, kind="execution", limit=1, at=at))
 
 
+class Download(NamedTuple):
+    """The arguments of `fetch_files`."""
+
+    found: Artifact | TreeSelection
+    target: str | os.PathLike[str] | None
+    options: Mapping[str, Any] | None
+    others: list[Artifact]
+
+
 def find_files(
     metadata: Metadata, ref: str | Ref, name: str | None, storage_options: Mapping[str, Any] | None
 ) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
@@ -117,3 +129,19 @@ def find_files(
         return await files, options
 
     return metadata.store.call(select)
+
+
+def plan_download(
+    metadata: Metadata,
+    ref: str | Ref,
+    name: str | None,
+    target: str | os.PathLike[str] | None,
+    storage_options: Mapping[str, Any] | None,
+) -> Download:
+    """Read all that `download` needs from the store. Raises `NotFound`."""
+    found, options = find_files(metadata, ref, name, storage_options)
+    others: list[Artifact] = []
+    is_data = isinstance(found, Artifact) and bool(found.asset) and found.type != MODEL_TYPE
+    if isinstance(found, Artifact) and is_data and target is not None and os.path.isdir(os.path.expanduser(target)):
+        others = [each for each in metadata.versions(asset_name_of(found)) if each.id != found.id and lists_files(each)]
+    return Download(found, target, options, others)

@@ -89,6 +89,7 @@ def publish(
     copy: bool | None = None,
     unique: bool = True,
     inherit: bool | None = None,
+    add: bool = False,
     bump: Bump = "revision",
     properties: Mapping[str, Any] | None = None,
     endpoints: str | None = None,
@@ -103,8 +104,8 @@ def publish(
         of: the versions that it depends on.
         key: the columns that identify a row.
         options: how to read the files as a table, such as ``{"header": False}``.
-        copy: True stores a copy of a file or directory. Otherwise it stays in place, and must not change.
-        unique, inherit: as for `Metadata.draft`.
+        copy: False points at a file or directory, which then must not change. By default local files are copied.
+        unique, inherit, add: as for `Metadata.draft`.
         bump: the part of the number ``schema.revision.patch`` that rises.
         endpoints: as for `connect`; inside a run, by default the run's own store and prefix.
 
@@ -136,6 +137,7 @@ def publish(
             data=data,
             properties=properties,
             storage_options=storage_options,
+            add=add,
             publish=bump,
             **reading,
         )

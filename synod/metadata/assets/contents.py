@@ -18,20 +18,23 @@ from replica.system.platforms import home
 from synod.datasets.interfaces import ANNOTATION, SPLIT
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
-from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, AssetKind, Bump, Ref
-from synod.metadata.model.arguments import as_text, id_of
+from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Asset, AssetKind, Bump, Ref
+from synod.metadata.model.arguments import as_uri, id_of
 from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.model.redaction import redact_urls
+from synod.metadata.objects.file_registry import file_set, lists_files
 from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import TagStore
 from synod.metadata.objects.writer import ObjectWriter
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.file_paths import upload_directory
+from synod.metadata.storage.file_paths import parse_path, to_location, upload_directory
 from synod.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
     from synod.datasets.content import Cache, Data, ReadOptions
+    from synod.datasets.content.publishing.version_files import LastVersion
 
 _log = logging.getLogger("synod.datasets")
 
@@ -90,6 +93,7 @@ class ContentStore:
         copy: bool | None = None,
         unique: bool = True,
         inherit: bool | None = None,
+        add: bool = False,
         publish: Bump | None = None,
     ) -> Artifact:
         """Create a draft version of an asset. The first draft creates the asset.
@@ -103,30 +107,28 @@ class ContentStore:
             key: the columns that identify a row. An annotation or split defaults to the key of the data set in ``of``.
             options: how to read the files as a table, such as ``{"header": False}``; stored with the version.
             storage_options: passed to fsspec; not stored.
-            copy: True stores a copy of a local file or directory where frames are stored. Otherwise it stays in place
-                and must not change, which is logged as a warning unless ``copy`` is False.
+            copy: False points at the files where they are, so they must not change. By default local files are copied
+                to where frames are stored, and so is a URL with a password or a signature. True copies any URI.
             unique: False lets an annotation have several rows per key, such as the boxes of an image.
             inherit: True takes the key and the read options that are not given from the asset's latest version.
                 Otherwise any that are left out are logged as a warning, unless ``inherit`` is False. True also
                 warns of each column that is missing or whose type has changed, and of the lines that an inherited
                 ``skip_rows`` skips. It refuses the data if those lines are evidently part of the table.
+            add: True keeps the files of the latest version, and adds the given ones, which replace those of the same
+                name. It implies ``inherit`` unless that is False.
             publish: publish it in the same transaction, with this ``bump``, so that an interruption leaves no draft.
 
         Raises:
-            InvalidValue: the asset is of another kind.
+            InvalidValue: the asset is of another kind, a URL with a secret would be stored, or a cluster has no
+                artifact root and ``copy`` is not given.
             NotFound, WrongState: an artifact in ``of`` does not exist, or was purged.
             ContentError: the data cannot be read or written. No draft is created.
         """
         if not unique and (kind != "annotation" or data is None):
             raise InvalidValue("unique=False is for an annotation with data=")
+        uri = as_uri(uri)
         if data is None:
-            if copy:
-                raise InvalidValue("copy=True copies the data, so it needs data=")
-            if options is not None or inherit:
-                given = "inherit=" if inherit else "options="
-                raise InvalidValue(f"{given} describes how to read the data, so it needs data=")
-            if key is not None:
-                raise InvalidValue("key= names columns of the data, so it needs data=")
+            _require_no_data_arguments(copy=copy, add=add, inherit=inherit, options=options, key=key)
             return await self._create_draft(
                 kind, name, of, uri=uri, digest=digest, properties=properties, publish=publish
             )
@@ -135,18 +137,25 @@ class ContentStore:
         with extra("data", "numpy", "pyarrow"):
             from synod.datasets.content.manifest import MANIFEST
             from synod.datasets.content.publishing.inheritance import Predecessor
-            from synod.datasets.content.publishing.publisher import in_place_note, key_of, write
+            from synod.datasets.content.publishing.publisher import key_of, write
 
         parts = [id_of(each) for each in of]
+        path = os.fspath(data) if isinstance(data, str | os.PathLike) else None
+        if add and (path is None or copy is False or uri):
+            raise InvalidValue("add=True (--add) copies a file or directory, so it takes no frame, uri or copy=False")
+        inherit = True if add and inherit is None else inherit
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
-        is_frame = not isinstance(data, str | os.PathLike)
-        if managed := not as_text("uri", uri) and (bool(copy) or is_frame):
+        if managed := not uri and (path is None or await self._is_copied(path, copy, add=add)):
             top, storage_options = await self._data_location(storage_options)
             uri = f"{top}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
-        latest = None if inherit is False else await self._latest(kind, name, revision)
-        previous = Predecessor(latest, storage_options, is_frame=is_frame)
+        needs_latest = inherit is not False or (managed and path is not None)
+        asset, latest = await self._latest(kind, name, revision) if needs_latest else (None, None)
+        if add and (latest is None or not lists_files(latest)):
+            raise InvalidValue(f"{name!r} has no version with files to add to: publish it without add=True (--add)")
+        last = _last_version(latest, uri, storage_options, add=add) if managed else None
+        previous = Predecessor(None if inherit is False else latest, storage_options, is_frame=path is None)
         own_options = options
         if inherit:
             options = await asyncio.to_thread(previous.complete, options)
@@ -155,19 +164,45 @@ class ContentStore:
         explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
         check = partial(previous.check_skipped_rows, own_options) if inherit else None
         with explain_errors, self._progress_bar(f"uploading {name}") as progress:
-            store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
+            store_data = partial(write, options=options, storage_options=storage_options, progress=progress, last=last)
             location, found, manifest = await asyncio.to_thread(
                 store_data, data, name, uri=uri, key=columns, unique=unique, check=check
             )
-        if copy is None and (note := in_place_note(data, location)):
-            _log.warning("%s. Pass copy=True to publish a copy, or copy=False", note)
         await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=key is not None or bool(columns))
         if inherit:
             await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
-        with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
+        fields = {
+            "uri": location,
+            "digest": found,
+            "properties": {**(properties or {}), MANIFEST: manifest.as_property()},
+        }
         return await self._create_draft(
-            kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest, publish=publish
+            kind, name, parts, register=managed, publish=publish, extends=asset if add else None, **fields
         )
+
+    async def _is_copied(self, path: str, copy: bool | None, *, add: bool) -> bool:
+        """Return True if the version gets a copy of the files at a path or URI. Raises `InvalidValue`."""
+        from synod.filestore.sources import LOCATION_VARIABLE, default_location, local_path
+
+        if copy is False:
+            as_uri(path)
+        if copy is not None:
+            return copy
+        # Without its secret, which is never stored, no reader could fetch such a URL.
+        if not (add or local_path(path) is not None or redact_urls(path) != path):
+            return False
+        locator = self._db.artifact_root
+        if locator.is_cluster and not os.environ.get(LOCATION_VARIABLE) and await locator.recorded() is None:
+            error = InvalidValue(
+                f"this cluster has no artifact root to keep a copy of {redact_urls(path)}, so nothing was published"
+            )
+            error.advice = (
+                f"record one with `synod md root`; or pass --copy (copy=True) for a copy in "
+                f"{to_location(default_location())}, which other machines may not see; or --no-copy (copy=False) to "
+                "point at files that never change"
+            )
+            raise error
+        return True
 
     async def _create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:
         """Create a draft, and record the run inside which that happens: its inputs may have gone into the draft."""
@@ -176,15 +211,15 @@ class ContentStore:
             await self._tags.tag(draft, {PUBLISHED_IN_TAG: run.key})
         return draft
 
-    async def _latest(self, kind: AssetKind, name: str, revision: int) -> Artifact | None:
-        """Return an asset's newest published version, or else its newest archived one."""
+    async def _latest(self, kind: AssetKind, name: str, revision: int) -> tuple[Asset | None, Artifact | None]:
+        """Return an asset with its newest published version, or else its newest archived one."""
         validate_asset_name(kind, name)
         try:
             asset = await self._assets.asset(name, at=revision)
         except NotFound:
-            return None
+            return None, None
         published = await self._assets.newest(asset.id, {PUBLISHED}, revision)
-        return published or await self._assets.newest(asset.id, {ARCHIVED}, revision)
+        return asset, published or await self._assets.newest(asset.id, {ARCHIVED}, revision)
 
     async def package(
         self, name: str, of: Iterable[Ref], *, bump: Bump = "revision", properties: Mapping[str, Any] | None = None
@@ -240,3 +275,30 @@ class ContentStore:
             _log.warning(
                 "the data go to %s, which SYNOD_HOME does not move. Set %s to choose a place", location, variable
             )
+
+
+def _require_no_data_arguments(*, copy: bool | None, add: bool, inherit: bool | None, options: Any, key: Any) -> None:
+    """Raise `InvalidValue` for an argument of `ContentStore.draft` that has no meaning without data."""
+    if copy or add:
+        raise InvalidValue(f"{'copy' if copy else 'add'}=True copies the data, so it needs data=")
+    if options is not None or inherit:
+        given = "inherit=" if inherit else "options="
+        raise InvalidValue(f"{given} describes how to read the data, so it needs data=")
+    if key is not None:
+        raise InvalidValue("key= names columns of the data, so it needs data=")
+
+
+def _last_version(
+    latest: Artifact | None, upload: str, storage_options: Mapping[str, Any] | None, *, add: bool
+) -> LastVersion | None:
+    """Return the files that the version in a new upload directory may reuse, or extend."""
+    from synod.datasets.content.publishing.version_files import LastVersion
+
+    if latest is None or not lists_files(latest):
+        return None
+    # Any writer can set a version's URI, so only this store's own uploads in the same root count as copies.
+    old, new = parse_path(latest.uri), parse_path(upload)
+    is_reusable = (
+        old is not None and new is not None and (old.kind, old.root, old.store) == (new.kind, new.root, new.store)
+    )
+    return LastVersion(file_set(latest, storage_options), is_reusable=is_reusable, is_extended=add)

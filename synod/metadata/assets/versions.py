@@ -46,7 +46,7 @@ from synod.metadata.model import (
     now_ms,
 )
 from synod.metadata.model.arguments import as_tuple, id_of, one_of
-from synod.metadata.model.errors import InvalidValue, NotFound, WrongState, referenced
+from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.objects.types import TypeCatalog
@@ -90,9 +90,13 @@ class AssetStore:
         *,
         register: bool = False,
         publish: Bump | None = None,
+        extends: Asset | None = None,
         **fields: Any,
     ) -> Artifact:
-        """Create a draft without writing files; ``register`` those written for it. See `ContentStore.draft`."""
+        """Create a draft without writing files; ``register`` those written for it. See `ContentStore.draft`.
+
+        With ``extends``, the asset must not have gained a version since it was read.
+        """
         dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name(kind, name)
         if publish is not None:
@@ -102,6 +106,12 @@ class AssetStore:
 
         async def build(txn: TransactionBuilder) -> Artifact:
             asset = await self.ensure_asset(txn, kind, name, serials[0])
+            if extends is not None and asset.last_id != extends.last_id:
+                error = WrongState(
+                    f"{name}@{asset.last} was published meanwhile, and the new version would lack its files"
+                )
+                error.advice = "add the files again"
+                raise error
             if register:
                 await self._writer.files.register(txn, fields["uri"], fields["properties"])
             for dependency in () if publish is None else dependencies:
@@ -191,21 +201,6 @@ class AssetStore:
             return after
 
         return await self._db.transact(action, build, prefetch=[self._keys.object(identity)])
-
-    async def purge_record(self, ref: Ref) -> tuple[Artifact, Artifact]:
-        """`AsyncMetadata.purge` without the removal of files. Returns the artifact before and after."""
-        identity = id_of(ref)
-
-        async def build(txn: TransactionBuilder) -> tuple[Artifact, Artifact]:
-            before = await self.read_artifact(txn, identity)
-            if before.state not in {ARCHIVED, DRAFT}:
-                raise WrongState(f"{before.label} is {before.state}; archive it first")
-            if by := await self.references(txn, identity):
-                raise referenced(before.label, by)
-            return before, await self.write_purge(txn, before)
-
-        (before, after), revision = await self._db.commit("purge", build, prefetch=[self._keys.object(identity)])
-        return before, msgspec.structs.replace(after, revision=revision)
 
     async def write_purge(
         self, txn: TransactionBuilder, before: Artifact, cause: bytes = PURGED_ALONE, **changes: Any

@@ -20,6 +20,7 @@ from replica.kv.operations import REVISION_MAX
 from synod.metadata.model import SERIAL_BITS, Ref
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.model.identifiers import is_external_run_id, padded_native_id
+from synod.metadata.model.redaction import redact_urls
 
 T = TypeVar("T")
 
@@ -125,6 +126,18 @@ def as_text(what: str, value: object) -> str:
     except UnicodeEncodeError:
         raise InvalidValue(f"{what} contains a lone surrogate, which UTF-8 cannot encode: {value[:80]!a}") from None
     return str.__str__(value)
+
+
+def as_uri(value: object) -> str:
+    """Return a path or a URI that may be stored, where every reader sees it. Raises `InvalidValue`."""
+    uri = as_text("uri", path_to_text(value))
+    if (redacted := redact_urls(uri)) != uri:
+        error = InvalidValue(f"{redacted} has a password, a token or a signature, which is never stored")
+        error.advice = (
+            "leave it out of the URL, and give readers their credentials as storage_options; or publish a copy"
+        )
+        raise error
+    return uri
 
 
 def one_of(value: T, what: str, known: Iterable[str]) -> T:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 from synod.metadata.model import CANCELED, COMPLETE, FAILED, Artifact, Context, EdgeKind, Execution, Kind, Ref
-from synod.metadata.model.arguments import as_tuple, id_of, one_of
+from synod.metadata.model.arguments import as_tuple, as_uri, id_of, one_of
 
 ArtifactOrId = TypeVar("ArtifactOrId")
 ExecutionOrId = TypeVar("ExecutionOrId")
@@ -48,7 +48,7 @@ class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
         links = _edges("member", contexts, "contexts")
         fields = {"name": name, "external_id": external_id, "properties": properties, "custom": custom}
         created: ArtifactOrId = await self._put_object(
-            Artifact, "artifact", type, links, uri=uri, digest=digest, **fields
+            Artifact, "artifact", type, links, uri=as_uri(uri), digest=digest, **fields
         )
         return created
 

@@ -29,7 +29,7 @@ from synod.metadata.model import (
     TypeDef,
     now_ms,
 )
-from synod.metadata.model.arguments import as_dict, as_int, as_text, id_of, path_to_text
+from synod.metadata.model.arguments import as_dict, as_int, as_text, as_uri, id_of, path_to_text
 from synod.metadata.model.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
 from synod.metadata.objects.file_registry import FileRegistry
 from synod.metadata.objects.properties import merge_properties, validate_custom, validate_name, validate_properties
@@ -130,7 +130,7 @@ class ObjectWriter:
                 if not isinstance(value, _Unset):
                     if not isinstance(before, Artifact):
                         raise InvalidValue(f"{before.label} is not an artifact and has no {field}")
-                    changes[field] = as_text(field, path_to_text(value))
+                    changes[field] = as_uri(value) if field == "uri" else as_text(field, path_to_text(value))
             await self.files.require_available(txn, changes.get("uri", ""))
             if not isinstance(name, _Unset):
                 changes["name"] = validate_name("a name", name)

@@ -87,6 +87,11 @@ def decode_address(item: KeyValue) -> str:
     return obj.uri if isinstance(obj, Artifact) else ""
 
 
+def without_content(stored: bytes) -> bytes:
+    """Return an encoded artifact without what a purge clears: its address and its properties."""
+    return encode(msgspec.structs.replace(_objects.decode(stored), uri="", properties={}, custom={}))
+
+
 def encode_object(obj: AnyObject) -> bytes:
     """Encode an object without its revisions, which the key-value store keeps. Raises `UnitTooLarge`."""
     if isinstance(obj, Artifact) and obj.asset:

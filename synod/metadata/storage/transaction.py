@@ -92,6 +92,8 @@ class TransactionBuilder:
         """The action in the audit record."""
         self.created: set[int] = set()
         """The objects that it creates."""
+        self.erased: set[int] = set()
+        """The artifacts whose replaced state is recorded without its content."""
         self.warnings: list[str] = []
         """Logged if it commits."""
         self.sum_listeners: dict[bytes, Callable[[int], None]] = {}

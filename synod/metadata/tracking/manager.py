@@ -10,11 +10,11 @@ from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import Artifact, Context, Execution, Ref
 from synod.metadata.model.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.model.redaction import redact
 from synod.metadata.objects.params import put_params, read_params, trace_replaced
 from synod.metadata.objects.properties import validate_custom, validate_name
 from synod.metadata.objects.tags import GivenTags, convert_tags, split_tags
 from synod.metadata.runs.lifecycle.records import Begin
-from synod.metadata.tracking.capture.redaction import redact
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.recorder import validate_params, validate_run_tags
 from synod.metadata.tracking.run import Run, run_config

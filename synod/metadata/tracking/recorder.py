@@ -30,6 +30,7 @@ from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.model import SOURCE_NAME_PROPERTY, TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
 from synod.metadata.model.arguments import as_dict, as_text, id_of, path_to_text, storable_text
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.model.redaction import REDACTED, TextMask, find_secrets, redact
 from synod.metadata.objects.params import PARAMS_MAX, batches, flatten, trace_replaced
 from synod.metadata.objects.properties import validate_custom
 from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
@@ -51,7 +52,6 @@ from synod.metadata.tracking.artifacts.files import (
 from synod.metadata.tracking.artifacts.images import sole_element
 from synod.metadata.tracking.artifacts.input_digests import describe_data, is_data
 from synod.metadata.tracking.artifacts.media import MediaEncoder
-from synod.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
 from synod.metadata.tracking.default_steps import DefaultSteps
 from synod.metadata.tracking.saved_versions import SavedVersions
 from synod.metadata.tracking.settings import logger

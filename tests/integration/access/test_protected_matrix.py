@@ -154,7 +154,7 @@ async def test_mlflows_routes_and_the_consoles_forms(protected):
             aims = [{}]
             if route.endswith("/alias"):
                 aims = [{"alias": "production", "version": "2"}]
-            elif route.endswith((FILE, NATIVE + "content")):
+            elif route.endswith((FILE, NATIVE + "content", NATIVE + "copy")):
                 aims = [{"path": directory + name} for directory in directories for name in ("/weights", "/more", "")]
             for fields in aims:
                 status = (await scenario.send(client, route, **fields)).status_code

@@ -566,3 +566,49 @@ def test_files_without_a_record_are_downloaded_although_the_client_has_a_root_of
     with pytest.raises(NotFound):
         site.download(run.id, "d/imported")
     assert "cannot be listed" in caplog.text
+
+
+def test_without_an_artifact_root_the_publisher_of_a_file_chooses_whether_to_copy_it(site):
+    md, path = site.metadata(), site.write("t.csv", b"a\n1\n")
+    with pytest.raises(InvalidArgument, match=r"no artifact root.*synod md root.*--copy.*--no-copy"):
+        md.draft("dataset", "t", data=path)
+    assert md.assets() == []
+    assert md.draft("dataset", "t", data=path, copy=False).uri == path.as_uri()
+    assert md.draft("dataset", "t", data=path, copy=True).uri.startswith(site.home.as_uri())
+
+
+@pytest.mark.parametrize("in_bucket", [False, pytest.param(True, marks=pytest.mark.peers)])
+def test_a_console_copies_the_unchanged_files_of_a_data_set(site, monkeypatch, in_bucket):
+    if in_bucket:
+        pytest.importorskip("s3fs")
+        bucket = site._stack.enter_context(s3_server(site.directory))
+        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": bucket})
+        site.root = f"s3://{BUCKET}/team"
+    site.record(site.console()[0])
+    md, files = site.metadata(), {"a é#.png": b"a", "b.png": b"b"}
+    for name, content in files.items():
+        site.write(f"old/{name}", content)
+    first = md.draft("dataset", "d", data=site.directory / "old", publish="revision")
+    site.requests.clear()
+    md.draft("dataset", "d", data=site.write("c.png", b"c"), add=True, publish="revision")
+    assert [site.count(*each) for each in (("PUT", "copy"), ("PUT", "content"), ("GET", "content"))] == [2, 1, 0]
+    md.purge(md.archive(first))
+    assert contents(site.download("d")) == files | {"c.png": b"c"}
+
+
+def test_a_console_copies_only_what_the_caller_may_read_and_add(site):
+    url, _ = site.console()
+    site.record(url)
+    version = site.metadata().draft("dataset", "d", data=site.write("a.png", b"a"))
+    source = version.uri[version.uri.index("stores/") :]
+    new = f"{source.rpartition('/d-')[0].rpartition('/d-')[0]}/d-{'0' * 32}/a.png"
+
+    def copy(token="writer", **changes):
+        params = {"path": new, "source": source, "digest": version.digest} | changes
+        headers = {"Authorization": f"Bearer {token}"}
+        return httpx.put(f"{url}{console_client.API}copy", params=params, headers=headers, trust_env=False).is_success
+
+    assert not any([copy("reader"), copy("team"), copy(digest=f"sha256:{'0' * 64}"), copy(path=f"{source}.2")])
+    assert not any([copy(source="../a.png"), copy(source=".synod-probe"), copy(path="elsewhere/a.png")])
+    assert len(site.stored()) == 1
+    assert copy()

@@ -11,6 +11,7 @@ import synod
 from replica.client import connect_async
 from synod.console import Settings, create_app
 from synod.datasets.content import AccessDenied, Unavailable, WriteFailed, download, upload
+from synod.datasets.content.publishing import version_files
 from synod.datasets.content.transfer import describe
 from synod.filestore.listing import list_files
 from synod.filestore.sources import Source
@@ -313,3 +314,20 @@ async def test_a_console_is_ready_only_if_its_bucket_exists(storage, console, ca
     async with console_client("memory:", storage.url.replace(BUCKET, "mistyped", 1)) as mistyped:
         assert (await mistyped.get("/ready")).text == "the artifact root is unreachable"
     assert "the bucket 'mistyped'" in caplog.text
+
+
+@every_storage
+async def test_a_version_adds_to_the_files_of_the_last_one_and_outlives_it(storage, md, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", storage.url)
+    files = {f"{name}.bin": name.encode() for name in NAMES}
+    first = await md.draft("dataset", "d", data=make(tmp_path / "old", files), publish="revision")
+    sent, store_file = [], version_files.store_file
+    monkeypatch.setattr(
+        version_files, "store_file", lambda *args, **how: sent.append(args[2].name) or store_file(*args, **how)
+    )
+    added = make(tmp_path / "new", {"new.bin": b"new"})
+    second = await md.draft("dataset", "d", data=added, add=True, publish="revision")
+    assert sent == ["new.bin"] or storage.url.startswith(("az:", "gs:"))
+    await md.purge(await md.archive(first))
+    assert contents(fetch_files(second, tmp_path / "out", None)) == files | contents(added)
+    assert len(storage.files()) == len(files) + 1

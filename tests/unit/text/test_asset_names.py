@@ -20,7 +20,7 @@ OTHER_SYNTAXES = {
     "synod/cli/md/mlflow_export.py": "PASSWORD@HOST",
     "replica/node/config/loading.py": "ADDRESS@REGION",
     "synod/metadata/tracking/capture/output_text.py": "a terminal's escape sequences",
-    "synod/metadata/tracking/capture/redaction.py": "PASSWORD@HOST",
+    "synod/metadata/model/redaction.py": "PASSWORD@HOST",
     "synod/metadata/mlflow/importer/pipeline.py": "PASSWORD@HOST",
     "synod/metadata/mlflow/importer/postgresql_url.py": "PASSWORD@HOST",
 }

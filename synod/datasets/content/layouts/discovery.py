@@ -53,6 +53,8 @@ _AUXILIARY: Final = re.compile(
     r"|(?:^|/)~\$[^/]*\.(?i:xls|doc|ppt)\w?$"  # Office's lock file of an open document
 )
 _ARCHIVE: Final = re.compile(r"(?i)(.+)\.(?:tar(?:\.\w+)?|tgz|7z|rar)")
+_JSON_ROWS: Final = re.compile(rb"\A(?:\xef\xbb\xbf)?\s*\[\s*\{|\}\r?\n\{")
+"""A list of objects, or one object on each line."""
 _UNDERSCORED: Final = re.compile(r"(?:^|/)_[^/=]*(?:/|$)")
 """Not part of a table, as in pyarrow; _year=2023 is a partition. Among images, _DSC0001.JPG is a sample."""
 _COMPANION: Final = re.compile(r"(?:^|/)(?:(?:state|config)\.json|cache-[0-9a-f]{16}[^/]*\.arrow)$|\.(?:md|py)$")
@@ -89,6 +91,8 @@ class Selection:
     names: list[str]
     splits: Splits = field(default_factory=dict)
     classes: dict[str, str] = field(default_factory=dict)
+    outvoted: list[str] = field(default_factory=list)
+    """The files that are left out only because most have another format."""
 
 
 def describe(
@@ -98,10 +102,12 @@ def describe(
     *,
     directory: bool,
     find_labels: bool = True,
+    publishing: bool = False,
 ) -> Manifest:
     """Build the manifest of some files, including their table if they form one. Reads the table once.
 
     ``find_labels`` is False for the versions of releases that knew neither class directories nor metadata files.
+    With ``publishing``, rows in another format than the table's are refused. A stored directory reads as it always did.
 
     Raises:
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
@@ -137,7 +143,26 @@ def describe(
         if uniform or options != ReadOptions():
             raise
         return replace(plain, warnings=(f"these are files without a table, because {error}",))
+    if publishing:
+        _require_all_rows(selection, openers)
     return replace(manifest, warnings=warnings.messages())
+
+
+def _require_all_rows(selection: Selection, openers: Mapping[str, Any]) -> None:
+    """Raise `NotATable` if a file was left out for its format, and may hold rows of the table."""
+    if tables := [name for name in selection.outvoted if _holds_rows(TableFile(name, openers[name]))]:
+        raise NotATable(
+            f"most files are {selection.format}, and their table would lack the rows of {abbreviate(tables, 3)}: "
+            f"convert those, or set format to {selection.format} (--format) to leave them out"
+        )
+
+
+def _holds_rows(file: TableFile) -> bool:
+    """Return True for a table. Beside one, a .txt is a note, and a .json of one object is a description."""
+    if (suffix := suffix_of(file.name)) != "json":
+        return suffix != "txt" and (suffix in SUFFIXES or suffix in UNSUPPORTED)
+    with file.open() as stream:
+        return _JSON_ROWS.search(stream.read(CARD_BYTES_MAX)) is not None
 
 
 def _lowest_layout(options: ReadOptions, samples: SampleLayout | None = None) -> int:
@@ -406,7 +431,8 @@ def _select_format(
         if tabular and 2 * count == len(names):
             warnings.add("", "these are files without a table, because their formats differ: set format to choose one")
         return None
-    for name, kind in zip(names, formats, strict=True):
-        if kind != found:
-            warnings.add(name, f"not {found}, and left out of the table: set format to confirm or change that")
-    return Selection(found, [name for name, kind in zip(names, formats, strict=True) if kind == found])
+    outvoted = [name for name, kind in zip(names, formats, strict=True) if kind != found]
+    for name in outvoted:
+        warnings.add(name, f"not {found}, and left out of the table: set format to confirm or change that")
+    chosen = [name for name, kind in zip(names, formats, strict=True) if kind == found]
+    return Selection(found, chosen, outvoted=outvoted)

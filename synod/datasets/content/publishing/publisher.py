@@ -1,7 +1,7 @@
 """Publishing data: stores it, computes its block digests, and builds its manifest.
 
-A frame is written as Parquet. A file or directory keeps its format, and stays in place unless another location is
-given. Generated file names contain the digest, so that no version overwrites another.
+A frame is written as Parquet. A file or directory keeps its format. It is copied to the location that the caller
+names, and stays in place without one. Generated file names contain the digest, so that no version overwrites another.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
 from synod.datasets.content.publishing.external_manifest import store_manifest
+from synod.datasets.content.publishing.version_files import LastVersion, VersionFiles
 from synod.datasets.content.reading.block_fetcher import BlockFetcher
 from synod.datasets.content.reading.file_reader import FileReader
 from synod.filestore.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
@@ -32,12 +33,7 @@ from synod.filestore.errors import (
     WrongKey,
     warn_about,
 )
-from synod.filestore.file_store import (
-    store_file,
-    store_files,
-    unique_name,
-    write_errors,
-)
+from synod.filestore.file_store import unique_name, write_errors
 from synod.filestore.files import File, combined_digest
 from synod.filestore.listing import check_name, list_files
 from synod.filestore.remote import stat
@@ -71,6 +67,7 @@ def write(
     storage_options: Mapping[str, Any] | None = None,
     progress: Progress | None = None,
     check: Check | None = None,
+    last: LastVersion | None = None,
 ) -> tuple[str, str, Manifest]:
     """Store data, and return its URI, digest and manifest. Each guess issues a `DataWarning`.
 
@@ -85,6 +82,7 @@ def write(
         storage_options: passed to fsspec; not stored.
         progress: called with the bytes copied and the total.
         check: called before any file is copied.
+        last: the version whose unchanged files are reused, or to which the data are added.
 
     Raises:
         NoData: there is nothing at the path.
@@ -101,6 +99,7 @@ def write(
         unique=unique,
         progress=progress,
         check=check,
+        last=last,
     )
     if isinstance(data, str | os.PathLike):
         uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
@@ -125,8 +124,9 @@ class Publisher:
         unique: bool,
         progress: Progress | None = None,
         check: Check | None = None,
+        last: LastVersion | None = None,
     ) -> None:
-        self._unique, self._progress, self._check = unique, progress, check
+        self._unique, self._progress, self._check, self._last = unique, progress, check, last
         self._name, self._key, self._options, self._cache, self._storage = name, key, options, cache, storage
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
@@ -149,26 +149,21 @@ class Publisher:
         directory = self._is_source_directory(path)
         source_uri = absolute_uri(path, directory=directory)
         origin = Source(source_uri, self._storage if local_path(path) is None else None)
-        in_place = not uri or absolute_uri(uri, directory=directory) == source_uri
-        if origin.path is None and not in_place:
-            raise ContentError(f"{path} is remote and cannot be copied: publish it in place, or download it first")
         # The name as given says the format: a link, as in Hugging Face's cache, may point to a file without a suffix.
-        manifest = self._describe(origin, None if directory else file_name(path) or "data")
-        digest = combined_digest(manifest.files) if directory else manifest.files[0].digest
-        if in_place:
+        given, warnings = self._digest(origin, None if directory else file_name(path) or "data")
+        contents = VersionFiles(origin, given, self._last, directory=directory)
+        manifest = self._describe(contents, origin.uri)
+        manifest = replace(manifest, warnings=(*warnings, *manifest.warnings))
+        digest = combined_digest(manifest.files) if contents.is_directory else manifest.files[0].digest
+        if not uri or absolute_uri(uri, directory=directory) == source_uri:
             return source_uri, digest, manifest
-        meter = ProgressMeter(self._progress, sum(file.size for file in manifest.files))
-        target = Source(
-            Source(uri, self._storage).absolute_uri(directory=directory or _is_directory(uri)), self._storage
-        )
-        if directory:
-            store_files(origin, target, manifest.files, meter, owned=False)
-            return target.uri, digest, manifest
-        if _is_directory(uri):
+        is_in_directory = contents.is_directory or _is_directory(uri)
+        target = Source(Source(uri, self._storage).absolute_uri(directory=is_in_directory), self._storage)
+        if is_in_directory and not contents.is_directory:
             suffix = Path(file_name(path)).suffix
             target = target.child(file_name(path) if is_web(uri) else unique_name(self._name, digest) + suffix)
-        store_file(origin, target, manifest.files[0], meter, owned=False)
-        return target.absolute_uri(), digest, manifest
+        contents.store(target, ProgressMeter(self._progress, sum(file.size for file in manifest.files)))
+        return target.uri if contents.is_directory else target.absolute_uri(), digest, manifest
 
     def _is_source_directory(self, path: str) -> bool:
         if (local := local_path(path)) is not None:
@@ -182,32 +177,36 @@ class Publisher:
             return False
         return bool(stat(Source(path, self._storage))["type"] == "directory")
 
-    def _describe(self, origin: Source, name: str | None) -> Manifest:
-        """Build the manifest of the file ``name``, or of a directory if ``name`` is None."""
+    def _digest(self, origin: Source, name: str | None) -> tuple[list[File], list[str]]:
+        """Read the file ``name``, or a directory if ``name`` is None. Return the files, and what was left out."""
         listing = list_files(origin, hidden=False) if name is None else None
         names = [check_name(name or "")] if listing is None else listing.names
 
-        def source(relative: str) -> Source:
-            return origin if listing is None else origin.child(relative)
-
         def digest(relative: str) -> File:
-            return digest_file(source(relative), relative, content_defined=True, cache=self._cache)
-
-        def open_file(file: File) -> FileReader:
-            return FileReader(BlockFetcher(file, source(file.name), self._cache, self._name))
+            source = origin if listing is None else origin.child(relative)
+            return digest_file(source, relative, content_defined=True, cache=self._cache)
 
         item_bytes = digest_memory(listing.largest if listing else 0)
         files = for_each(digest, names, remote=origin.path is None, item_bytes=item_bytes)
+        return files, listing.warnings if listing else []
+
+    def _describe(self, contents: VersionFiles, label: str) -> Manifest:
+        """Build the manifest of the files, and check it."""
+
+        def open_file(file: File) -> FileReader:
+            return FileReader(BlockFetcher(file, contents.source(file), self._cache, self._name))
+
         try:
-            manifest = describe(files, open_file, self._options, directory=listing is not None)
+            manifest = describe(
+                contents.files, open_file, self._options, directory=contents.is_directory, publishing=True
+            )
         except NotATable as error:
             raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
         if self._check is not None:
             self._check(manifest, open_file)
         if self._key:
-            _check_key(manifest, open_file, self._key, origin.uri, unique=self._unique)
-        warnings = (*(listing.warnings if listing else ()), *manifest.warnings)
-        return replace(manifest, key=self._key, unique=self._unique, warnings=warnings)
+            _check_key(manifest, open_file, self._key, label, unique=self._unique)
+        return replace(manifest, key=self._key, unique=self._unique)
 
     def store_manifest(self, manifest: Manifest, uri: str) -> Manifest:
         """Store a large manifest beside the data, or in the default location if that cannot be written."""
@@ -257,13 +256,9 @@ def _is_directory(uri: str) -> bool:
     return names_directory(uri) or (local is not None and local.is_dir())
 
 
-def in_place_note(data: Any, uri: str) -> str:
-    """Return what to tell a user whose local files became the version at ``uri`` without a copy; else nothing."""
-    if not isinstance(data, str | os.PathLike) or local_path(path := os.fspath(data)) is None:
-        return ""
-    if absolute_uri(path, directory=names_directory(uri)) != uri:
-        return ""
-    return f"{path} is published in place: editing, moving or deleting it makes the version unreadable"
+def is_in_place(path: str, uri: str) -> bool:
+    """Return True if the version at ``uri`` points at the local files at ``path``, and has no copy of them."""
+    return local_path(path) is not None and absolute_uri(path, directory=names_directory(uri)) == uri
 
 
 def key_of(parts: Iterable[Artifact], given: str | Iterable[str] | None) -> tuple[str, ...]:

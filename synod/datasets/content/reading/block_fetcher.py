@@ -85,7 +85,7 @@ class BlockFetcher:
 def _digest_mismatch(uri: str, label: str) -> Changed:
     return Changed(
         f"{uri} was changed or truncated after {label} was published: restore it, or publish it as a new version. "
-        "A version that is published with copy=True (--copy) does not depend on the original"
+        "A version that is published as a copy, without --no-copy, does not depend on the original"
     )
 
 

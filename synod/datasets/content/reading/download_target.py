@@ -1,8 +1,9 @@
 """The directory that receives a download, and the rules for what is in it already.
 
 A directory in the cache holds the version and nothing else. In a user's directory, a *receipt* lists the files that
-downloads wrote. Only those are ever deleted, and only if they are unmodified. So that the directory gains no file, the
-receipt is in the cache and, where it fits, in an extended attribute of the directory, which outlasts the cache.
+downloads wrote. Only those and the files of a data set's `other_versions` are ever deleted, and only if they are
+unmodified. So that the directory gains no file, the receipt is in the cache and, where it fits, in an extended
+attribute of the directory, which outlasts the cache.
 """
 
 from __future__ import annotations
@@ -29,12 +30,12 @@ from msgspec.structs import replace
 from replica.files.file_locks import lock_if_supported
 from replica.text.asset_names import split_name, without_version
 from synod.datasets.content.cache import Cache
-from synod.filestore.digests import matches
+from synod.datasets.content.reading.fileset import FileSet
+from synod.datasets.content.reading.other_versions import OtherVersion, find_displaced, has_content
 from synod.filestore.errors import UnsafeName, WriteFailed
 from synod.filestore.file_store import set_executable
 from synod.filestore.files import File
 from synod.filestore.listing import RESERVED_PREFIX, abbreviate, check_name
-from synod.filestore.sources import Source
 
 RECEIPT_ATTRIBUTE: Final = "user.synod.receipt.1"
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}download-"
@@ -63,6 +64,27 @@ class ReceiptEntry(msgspec.Struct, frozen=True, array_like=True):
     """0 until the download has ended."""
 
 
+def is_receipt(note: bytes) -> bool:
+    """Return True for a note in the cache that is a receipt, which cannot be computed again."""
+    return bool(_decode_receipt(note))
+
+
+def _decode_receipt(encoded: bytes) -> list[ReceiptEntry]:
+    try:
+        entries = msgspec.json.decode(zlib.decompress(encoded), type=list[ReceiptEntry])
+        return [_upgrade(each) for each in entries if check_name(each.name)]
+    except (zlib.error, msgspec.DecodeError, UnsafeName):
+        return []  # every file then counts as the user's
+
+
+def cached_download(cache: Cache, stored: FileSet) -> Path:
+    """Return the directory in the cache that receives an artifact's files."""
+    # All that `CacheTarget` compares, so that no other manifest replaces files that a process is using.
+    files = [(file.name, file.size, file.digest, file.executable) for file in stored.manifest.files]
+    identity = ascii((stored.is_directory, files))
+    return cache.folder.resolve() / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
+
+
 class CacheTarget:
     """The directory of one version in the cache."""
 
@@ -83,7 +105,7 @@ class CacheTarget:
                 # NFS keeps a replaced file under such a name while it is open.
                 elif (name not in names or entry.is_symlink()) and not entry.name.startswith(".nfs"):
                     os.unlink(entry)
-        return [file for file in self._files if not _has_content(self.root, file)]
+        return [file for file in self._files if not has_content(self.root, file)]
 
     def prepare(self) -> None:
         """Do nothing: no other version is here."""
@@ -97,12 +119,24 @@ class CacheTarget:
 class UserTarget:
     """A directory that the user named, which may hold earlier downloads and the user's own files."""
 
-    def __init__(self, root: Path, files: Sequence[File], cache: Cache, series: str, *, directory: bool) -> None:
+    def __init__(
+        self,
+        root: Path,
+        files: Sequence[File],
+        cache: Cache,
+        series: str,
+        *,
+        directory: bool,
+        others: Sequence[OtherVersion] = (),
+    ) -> None:
         self.root = self.staging_parent = root
         self.replaces_files = False
         """Set by `plan`. If so, nothing may change until all files have been fetched."""
         self._files = {file.name: file for file in files}
         self._cache, self._series, self._directory = cache, series, directory
+        self._others = others
+        self._displaced: dict[str, File] = {}
+        """The files of other versions that go, although no download wrote them."""
         self._receipt: list[ReceiptEntry] = []
         self._missing: set[str] = set()
         self._superseded: set[str] = set()
@@ -117,7 +151,7 @@ class UserTarget:
                 raise UnsafeName(
                     f"{parent} in {root} is a symbolic link that leaves the directory: name another target"
                 )
-        self._missing = {name for name, file in self._files.items() if not _has_content(root, file)}
+        self._missing = {name for name, file in self._files.items() if not has_content(root, file)}
         self._receipt = [entry for entry in self._read_receipt() if os.path.lexists(root / entry.name)]
         self._written = self._missing | {entry.name for entry in self._receipt if entry.name in self._files}
         # A directory of another name is superseded too if this one overwrites it, as step-200 does step-100.
@@ -133,9 +167,22 @@ class UserTarget:
         needed = self._files.keys() | {entry.name for entry in self._receipt if entry not in earlier}
         self._superseded = {entry.name for entry in earlier} - needed
         self._obsolete = {entry.name for entry in earlier if entry.name not in needed and self._is_unmodified(entry)}
+        self._plan_displaced(needed)
         self._check_conflicts()
         self.replaces_files = bool(self._obsolete) or any(os.path.lexists(root / name) for name in self._missing)
         return [file for name, file in self._files.items() if name in self._missing]
+
+    def _plan_displaced(self, needed: set[str]) -> None:
+        """Find the files of other versions. Only a directory takes the place of a whole directory."""
+
+        def is_displaced(name: str, in_directory: bool) -> bool:
+            is_superseded = name in self._obsolete or (in_directory and self._directory and name not in needed)
+            return is_superseded or name in self._missing
+
+        downloaded = {File(entry.name, entry.size, entry.digest) for entry in self._receipt}
+        found = find_displaced(self.root, self._others, is_displaced, downloaded)
+        self._displaced = {name: file for name, file in found.items() if name not in self._obsolete}
+        self._obsolete |= self._displaced.keys() - self._missing
 
     def _check_conflicts(self) -> None:
         """Raise `WriteFailed` if the user has a file where the version has a directory, or the reverse."""
@@ -155,11 +202,15 @@ class UserTarget:
         unedited = {
             entry.name
             for entry in self._read_receipt()
-            if entry.name in self._missing and _has_content(self.root, File(entry.name, entry.size, entry.digest))
+            if entry.name in self._missing and has_content(self.root, File(entry.name, entry.size, entry.digest))
         }
-        for name in self._missing - unedited:
+        displaced = {name for name, file in self._displaced.items() if has_content(self.root, file)}
+        self._obsolete -= self._displaced.keys() - displaced  # edited during the download
+        if removed := sorted(displaced & self._obsolete):
+            _log.warning("the download removes files of other versions from %s: %s", self.root, abbreviate(removed))
+        for name in self._missing - unedited - displaced:
             path = self.root / name
-            if path.is_file() and not _has_content(self.root, self._files[name]):
+            if path.is_file() and not has_content(self.root, self._files[name]):
                 backups = (f"{path}.~{number}~" for number in itertools.count(1))
                 path.rename(backup := next(itertools.filterfalse(os.path.lexists, backups)))
                 _log.warning("the download replaces %s; your file is kept as %s", path, backup)
@@ -195,7 +246,7 @@ class UserTarget:
         path = self.root / entry.name
         with suppress(FileNotFoundError):
             if os.path.realpath(path) == str(path) and entry.modified_s in {0, int(path.stat().st_mtime)}:
-                return _has_content(self.root, File(entry.name, entry.size, entry.digest))
+                return has_content(self.root, File(entry.name, entry.size, entry.digest))
         return False
 
     def _read_receipt(self) -> list[ReceiptEntry]:
@@ -203,11 +254,7 @@ class UserTarget:
         if sys.platform == "linux":
             with suppress(OSError):
                 encoded = os.getxattr(self.root, RECEIPT_ATTRIBUTE)
-        try:
-            entries = msgspec.json.decode(zlib.decompress(encoded), type=list[ReceiptEntry])
-            return [_upgrade(each) for each in entries if check_name(each.name)]
-        except (zlib.error, msgspec.DecodeError, UnsafeName):
-            return []  # every file then counts as the user's
+        return _decode_receipt(encoded)
 
     def _write_receipt(self, entries: list[ReceiptEntry]) -> None:
         encoded = zlib.compress(msgspec.json.encode(entries))
@@ -252,11 +299,6 @@ def _is_abandoned(staging: Path, *, same_host: bool) -> bool:
         return True
     with (staging / "lock").open("r+b") as lock:  # another host's lock may be invisible here
         return same_host and bool(lock.read()) and lock_if_supported(lock.fileno())
-
-
-def _has_content(root: Path, file: File) -> bool:
-    path = os.path.join(root, file.name)
-    return os.path.isfile(path) and os.path.getsize(path) == file.size and matches(Source(path, path=path), file)
 
 
 def _parents(names: Iterable[str]) -> set[str]:

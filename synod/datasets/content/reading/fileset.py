@@ -62,7 +62,11 @@ class FileSet:
 
     @functools.cached_property
     def manifest(self) -> Manifest:
-        """The whole manifest. An artifact that has only a digest is read once to make one.
+        """The result of `read_manifest`."""
+        return self.read_manifest()
+
+    def read_manifest(self) -> Manifest:
+        """Return the whole manifest. An artifact that has only a digest is read once to make one.
 
         Raises:
             NoData: there is nothing at the URI.
@@ -104,5 +108,8 @@ class FileSet:
 
     def fetcher(self, file: File) -> BlockFetcher:
         """Return the loader of a file's blocks."""
-        source = self._root.child(file.name) if self.is_directory else self._root
-        return BlockFetcher(file, self._locations.get(file.name, source), self.cache, self.label)
+        return BlockFetcher(file, self.source(file), self.cache, self.label)
+
+    def source(self, file: File) -> Source:
+        """Return where a file is stored."""
+        return self._locations.get(file.name) or (self._root.child(file.name) if self.is_directory else self._root)

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Protocol, get_args
 
 from replica.client.errors import SynodError
+from synod.metadata.assets.erasure import Eraser
 from synod.metadata.backend import Backend
 from synod.metadata.maintenance.space.checkpoints import Retention, select_pruned, warn_if_unmatched
 from synod.metadata.maintenance.space.collector import FileCollector, Policy
 from synod.metadata.maintenance.space.executor import PlanExecutor, Selector
 from synod.metadata.maintenance.space.planner import Keep, Refuse, Scope
-from synod.metadata.maintenance.space.reports import Deletion
+from synod.metadata.maintenance.space.remains import describe_remains, erase_from_cache
+from synod.metadata.maintenance.space.reports import Deletion, describe_deletion
 from synod.metadata.metrics.points import validate_metric_name
-from synod.metadata.model import BESTS, RESERVED, AnyObject, Artifact, Best, Kind, Ref
+from synod.metadata.model import BESTS, MODEL_TYPE, AnyObject, Artifact, Best, Kind, Ref
 from synod.metadata.model.arguments import as_int, as_text, id_of, one_of, path_to_text
 from synod.metadata.model.errors import InvalidValue, logger, missing_object
-from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.database import Database, reclaiming
 from synod.metadata.storage.file_paths import to_location
@@ -160,16 +162,22 @@ class Deleter:
     async def purge(
         self, ref: Ref, *, remove_files: bool = True, storage_options: Mapping[str, Any] | None = None
     ) -> Artifact:
-        """Clear the URI and properties of an archived artifact or a draft. Its id, name, digest and edges remain.
+        """Erase the URI and properties of an archived artifact or a draft, also from its `history`.
 
-        Its files are removed as by `delete`. Its `history` keeps the earlier properties, and a warning says so.
+        Its id, name, digest, tags and edges remain. Its files are removed as by `delete`. The saved profiles, diffs and
+        findings of a data set are purged with it, and this machine's data cache loses its rows. A warning says what
+        remains of the data. The call can be repeated, for example on another machine to clear that one's cache.
 
         Raises:
             WrongState: it is neither archived nor a draft.
-            Referenced: an unpurged version depends on it, an alias points at it, or a running execution uses it.
+            Referenced: an unpurged version depends on it or on one of its reports, an alias points at one of them, or
+                a running execution uses one.
         """
-        policy = await default_policy(self._backend.db, storage_options) if remove_files else None
-        return (await purge_artifact(self._backend, ref, policy))[0]
+        policy = await default_policy(self._backend.db, storage_options)
+        purged, report = await purge_artifact(self._backend, ref, policy, remove_files=remove_files)
+        if report.errors or (purged.asset and purged.type != MODEL_TYPE):
+            logger.warning("%s", "; ".join([*describe_deletion(report), *report.errors]))
+        return purged
 
 
 async def default_policy(
@@ -221,31 +229,20 @@ async def delete_selection(
     return report
 
 
-async def purge_artifact(backend: Backend, ref: Ref, policy: Policy | None) -> tuple[Artifact, Deletion]:
-    """Purge an artifact, and with a policy remove its files."""
+async def purge_artifact(
+    backend: Backend, ref: Ref, policy: Policy, *, remove_files: bool
+) -> tuple[Artifact, Deletion]:
+    """Purge an artifact with its reports, and remove what this machine can reach of their content."""
+    eraser = Eraser(backend.db, backend.assets)
     with reclaiming():
-        before, after = await backend.assets.purge_record(ref)
-    report = Deletion(purged={after.id: after.label})
-    _warn_of_history(before)
-    await _remove_files(backend, policy, report, [before])
+        before, after = await eraser.purge(id_of(ref))
+    purged = [*eraser.reports, before]
+    report = Deletion(purged={each.id: each.label for each in purged})
+    if before.asset and before.type != MODEL_TYPE:  # first, since a large manifest is one of the files
+        await asyncio.to_thread(erase_from_cache, purged, policy.storage_options, report)
+    await _remove_files(backend, policy if remove_files else None, report, purged)
+    report.remains = await describe_remains(backend.db, purged, are_files_kept=not remove_files)
     return after, report
-
-
-def _warn_of_history(purged: Artifact) -> None:
-    """Say what remains of a purged artifact, because a user may purge it to erase personal data."""
-    kept = []
-    if any(not name.startswith(RESERVED) for name in (*purged.properties, *purged.custom)):
-        kept.append("its properties")
-    if MANIFEST in purged.custom and purged.type != f"{RESERVED}model":
-        kept.append("the names of its files and columns")
-    if kept:
-        logger.warning(
-            "%r is purged, but its history keeps %s (`synod md history`). The history of a saved profile, diff or "
-            "check keeps values from the data. Compaction does not remove a history: to erase it, restore a new "
-            "`synod md backup` into an empty store, and destroy this store and the older backups",
-            purged.label,
-            " and ".join(kept),
-        )
 
 
 async def _remove_files(backend: Backend, policy: Policy | None, report: Deletion, deleted: Sequence[Artifact]) -> None:

@@ -71,6 +71,8 @@ class Deletion(msgspec.Struct, kw_only=True):
     """Those that were adopted only for this collection, each with the reason."""
     withdrawn: list[str] = []
     """The ids of the stores whose adoption it withdrew, or found withdrawn."""
+    remains: list[str] = []
+    """Of a purge: where its content may still be, each with what removes it there."""
 
 
 class ObjectUsage(msgspec.Struct, kw_only=True):
@@ -140,6 +142,7 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
         stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
         yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
     yield from _describe_adoptions(report)
+    yield from (f"remains: {each}" for each in report.remains)
     if not (report.deleted or report.purged or report.traces or report.files.count or report.files_left):
         yield "nothing to remove"
 

@@ -53,6 +53,7 @@ from synod.metadata.model.identifiers import (
     mlflow_experiment_id,
     mlflow_home_id,
 )
+from synod.metadata.model.redaction import redact_urls
 
 DEFAULT_EXPERIMENT_NAME: Final = "Default"
 
@@ -172,6 +173,7 @@ def dataset_fields(experiment_id: str, dataset: Dataset) -> dict[str, Any]:
     """Return the fields of the artifact that stores a data set, which its experiment, name and digest identify."""
     identity = hashlib.sha256(json.dumps([dataset.name, dataset.digest]).encode()).hexdigest()[:32]
     details = {name: getattr(dataset, name) for name in ("source_type", "source", "schema", "profile")}
+    details["source"] = dataset.source and redact_urls(dataset.source)
     return {
         "name": dataset.name or None,
         "external_id": f"mlflow:dataset:{experiment_id}:{identity}",

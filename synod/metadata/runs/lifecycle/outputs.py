@@ -9,6 +9,7 @@ import msgspec
 
 from synod.metadata.backend import Backend
 from synod.metadata.model import Artifact, TypeDef
+from synod.metadata.model.arguments import as_uri
 from synod.metadata.model.errors import AlreadyExists, UnitTooLarge
 from synod.metadata.objects import staging
 from synod.metadata.objects.properties import validate_json
@@ -48,6 +49,7 @@ class OutputList:
     def add(self, backend: Backend, output: Output, run_type: TypeDef | None, contexts: int) -> None:
         """Add an output. Raises `AlreadyExists`, `UnitTooLarge` or `InvalidValue`, based on the cached types."""
         arguments = output.arguments
+        as_uri(arguments["uri"])
         names = [each for each in ("name", "external_id") if arguments[each] is not None]
         for other in (each.arguments for each in self.items):
             for each in names:

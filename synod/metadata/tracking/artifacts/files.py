@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -14,6 +14,7 @@ import msgspec
 
 from synod.metadata.model import PURGED, Artifact
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.file_registry import file_set, path_of
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.storage.artifact_root import RootAccess
@@ -146,11 +147,15 @@ def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
 
 
 def fetch_files(
-    found: Artifact | TreeSelection, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None
+    found: Artifact | TreeSelection,
+    target: str | os.PathLike[str] | None,
+    options: Mapping[str, Any] | None,
+    others: Sequence[Artifact] = (),
 ) -> Path:
-    """Download a file or directory whole, verified by its digests. Raises `ContentError`."""
+    """Download a file or directory whole, in place of the ``others`` versions' files. Raises `ContentError`."""
     from synod.datasets.content import NoData, download
     from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
+    from synod.datasets.content.reading.other_versions import OtherVersion
 
     sources = None
     if isinstance(found, Artifact):
@@ -173,6 +178,7 @@ def fetch_files(
                 progress=progress,
                 storage_options=options,
                 locations=sources,
+                others=[OtherVersion(file_set(each, options), path_of(each) is not None) for each in others],
             )
         except NoData as error:
             if isinstance(found, Artifact) and found.state == PURGED:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod.metadata.model.arguments import storable_text
-from synod.metadata.tracking.capture.redaction import redact_arguments
+from synod.metadata.model.redaction import redact_arguments
 
 COMMAND_CHARACTERS_MAX: Final = 8000
 GIT_TIMEOUT_S: Final = 2.0

@@ -31,25 +31,18 @@ def fill(count):
         return [store.call(lambda inner, n=n: train(AsyncMetadata(inner), params={"lr": n})) for n in range(count)]
 
 
-def test_a_purge_warns_that_the_history_keeps_the_properties(tmp_path, monkeypatch, caplog):
+def test_a_purge_says_what_remains(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    with synod.connect() as store:
-        md = synod.Metadata(store)
-        md.purge(md.draft("annotation", "plain"))
-        assert not caplog.messages
-        md.purge(md.draft("dataset", "people", data={"name": ["Ann"]}))
-        assert "the names of its files and columns" in caplog.messages[-1]
-        profile = md.draft("annotation", "profile", properties={"most frequent": "Ann"})
-    command("md", "purge", profile.id)
-    assert "history keeps its properties" in caplog.messages[-1]
-    assert "Ann" in command("md", "history", profile.id, "--json")
-
-    command("md", "backup", tmp_path / "backup")
-    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/new")
-    command("md", "restore", tmp_path / "backup")
-    with synod.connect() as store:
-        assert len(synod.Metadata(store).assets()) == 3
-        assert not any(b"most frequent" in item.value for item in store.range(""))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    (file := tmp_path / "people.csv").write_text("name\nAnn\n")
+    command("data", "publish", "people", file, "--no-copy")
+    command("data", "profile", "people", "--record")
+    command("md", "archive", "people@1.0.0")
+    output = command("md", "purge", "people@1.0.0")
+    for part in ("people-profile@1.0.0 is purged", f"remains: {file}, which", "backups", "free pages"):
+        assert part in output
+    assert "Ann" not in command("md", "history", "people-profile@1.0.0", "--json")
+    assert file.exists()
 
 
 def test_the_commands_preview_delete_and_collect(root):

@@ -109,12 +109,12 @@ def test_labels_below_an_empty_row_require_the_empty_rows_option(run, tmp_path, 
     assert json.loads(run("check", path, "--labels", labels, "--empty-rows", "keep", "--json"))["rows"] == 4
 
 
-def test_publishing_in_place_says_so_and_a_copy_survives_an_edit(run, published):
-    assert "published in place" in run("publish", "people", published)
-    assert json.loads(run("publish", "people", published, "--json"))["in_place"]
-    assert run("publish", "kept", published, "--copy") == "published kept@1.0.0\n"
+def test_a_file_is_copied_unless_the_user_declines(run, published):
+    assert json.loads(run("publish", "pointed", published, "--no-copy", "--json"))["in_place"]
+    assert run("publish", "kept", published) == "published kept@1.0.0\n"
     published.write_text("id\n9\n")
     assert "Ann" in run("read", "kept")
+    assert "was changed" in run("read", "pointed", status=1)
 
 
 def test_every_tool_takes_a_version_and_records_its_result_on_it(run, tmp_path):
@@ -122,8 +122,9 @@ def test_every_tool_takes_a_version_and_records_its_result_on_it(run, tmp_path):
     for last in ("4.10", "=NA"):
         path.write_text("id,price,label\n" + "".join(f"{n},3.10,{'ab'[n % 2]}\n" for n in range(40)) + f"40,{last},a\n")
         run("publish", "t", path, "--key", "id", "--copy", "--type", "id=int")
-    assert "21 (51.2%)" in run("profile", "t@1.0.0")
-    assert "~ id: 40, price: 4.1 -> =NA" in run("diff", "t@1.0.0", "t@1.1.0", "--limit", 99)
+    assert "21 (51.2%)" in run("profile", "t@1.0.0", "--record")
+    assert "published" not in run("profile", "t@1.0.0") + run("diff", "t@1.0.0", "t@1.1.0")
+    assert "~ id: 40, price: 4.1 -> =NA" in run("diff", "t@1.0.0", "t@1.1.0", "--limit", 99, "--record")
     (labels := tmp_path / "labels.csv").write_text("row,column,value,wrong\n1,price,3.10,yes\n")
     assert "published t-errors@1.0.0" in run("check", "t@1.0.0", "--labels", labels)
     assert "published" not in run("check", "t@1.0.0", "--no-record")

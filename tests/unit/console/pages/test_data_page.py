@@ -83,8 +83,8 @@ async def test_data_outside_the_locations_are_not_read(console, tmp_path):
     (secret := tmp_path / "secret.csv").write_text("a,b\nclassified,1\n")
     (linked := tmp_path / "artifacts/linked").mkdir(parents=True)
     (linked / "t.csv").symlink_to(secret)
-    outside, inside = await publish(console, data=secret), await publish(console, data={"a": ["x"]})
-    texts = [await page(console, each) for each in (outside, await publish(console, data=linked))]
+    outside, inside = await publish(console, data=secret, copy=False), await publish(console, data={"a": ["x"]})
+    texts = [await page(console, each) for each in (outside, await publish(console, data=linked, copy=False))]
     texts += [await page(console, await console.md.package("p", [outside]))]
     texts += [await page(console, inside, **{"with": outside.name})]
     assert all("Not everything can be shown" in text and "classified" not in text for text in texts)
@@ -251,7 +251,9 @@ async def test_the_models_and_runs_that_used_a_version_are_linked_and_its_duplic
 async def test_findings_elsewhere_do_not_hide_a_package_and_are_not_read(console, tmp_path):
     (file := tmp_path / "findings.csv").write_text("id,value\n1,classified\n")
     rows = await publish(console, data={"id": [1], "a": ["shown"]}, key="id")
-    note = await publish(console, "e", "annotation", of=[rows], data=file, properties={"made_by": "synod data check"})
+    note = await publish(
+        console, "e", "annotation", of=[rows], data=file, copy=False, properties={"made_by": "synod data check"}
+    )
     text = await page(console, await console.md.package("p", [rows, note]))
     assert "<td>shown</td>" in text
     assert "classified" not in text + await page(console, note)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from synod.datasets.content import Data, DataWarning, NoData, WrongKey
+from synod.datasets.content import ContentError, Data, DataWarning, NoData, WrongKey
 from synod.datasets.content.samples import Shard
 from synod.metadata import InvalidValue
 
@@ -216,16 +216,19 @@ def test_only_an_annotation_may_have_several_rows_per_key(md):
         md.draft("dataset", "d", data={"id": [1, 1]}, key="id", unique=False)
 
 
-@pytest.mark.parametrize("name", ["t.csv", ""])
-def test_a_copy_survives_an_edit_and_publishing_in_place_says_that_it_does_not(md, tmp_path, caplog, name):
-    path = write(tmp_path / "source", {"t.csv": "a,b\n1,2\n"}) / name
-    copy = md.draft("dataset", "d", data=path, copy=True)
-    md.draft("dataset", "d", data=path, copy=False)
-    assert not caplog.messages
-    md.draft("dataset", "d", data=path)
-    assert "published in place" in caplog.text
-    write(tmp_path / "source", {"t.csv": "a,b\n3,4\n"})
-    assert list(md.open(copy)) == [{"a": 1, "b": 2}]
+def test_a_shard_of_a_package_is_of_one_split(md, tmp_path):
+    images = publish(md, "dataset", "i", data=write(tmp_path / "i", {"1.png": "a", "2.png": "b"}))
+    rows = publish(md, "dataset", "d", data={"id": [1, 2]}, key="id")
+    halves = publish(md, "split", "halves", [rows], data={"id": [1, 2], "part": ["train", "test"]})
+    names = [each["name"] for each in md.open(images)]
+    parts = ["train"] + ["test"] * (len(names) - 1)
+    of_files = publish(md, "split", "of-files", [images], data={"name": names, "split": parts})
+    packages = [md.open(md.package("p", pair)) for pair in ([rows, halves], [images, of_files])]
+    for package in packages:
+        with pytest.raises(ContentError, match="would mix the splits train, test"):
+            package.shard()
+        assert len(package.split("train").shard()) == 1
+    assert len(packages[0].by_row(filters=[("part", "==", "train")]).shard()) == 1
 
 
 def test_a_split_of_another_part_does_not_undo_the_first_selection(md):

@@ -6,7 +6,7 @@ from operator import itemgetter
 import numpy as np
 import pytest
 
-from synod.datasets.content import Cache, Changed
+from synod.datasets.content import Cache, Changed, ContentError
 from synod.filestore.sources import local_path
 
 pytestmark = pytest.mark.heavy
@@ -68,12 +68,13 @@ def test_files_are_accessible_by_index_and_by_split(directory):
 
 
 @pytest.mark.parametrize("labels", [True, False])
-def test_a_shard_of_the_files_of_several_splits_warns(directory, caplog, labels):
+def test_a_shard_of_the_files_of_several_splits_is_refused(directory, labels):
     data = directory({"train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"}, labels=labels)
-    caplog.clear()
-    assert (len(data), len(data.split("train").shard()), caplog.messages) == (3, 2, [])
-    assert (len(data.shard()), len(data.by_file(transform=len).shard())) == (3, 3)
-    assert ["mixes the splits" in message for message in caplog.messages] == [True, True]
+    assert (len(data), len(data.split("train").shard())) == (3, 2)
+    assert len(data.split("train").by_file(all_files=True).shard()) == 2
+    for samples in (data, data.by_file(transform=len), data.by_file(all_files=True)):
+        with pytest.raises(ContentError, match=r"would mix the splits train, test: choose one with split\('train'\)"):
+            samples.shard()
 
 
 @pytest.mark.parametrize("world_size", [1, 3, 120])

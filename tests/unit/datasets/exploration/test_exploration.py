@@ -13,7 +13,6 @@ import pytest
 from synod.datasets.content import ContentError, WrongKey
 from synod.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, profiling, record
 from synod.datasets.exploration.workspace import Workspace
-from synod.metadata.model.errors import Referenced
 
 pytestmark = pytest.mark.heavy
 
@@ -224,16 +223,6 @@ def test_a_new_class_changes_no_other_file(md, tmp_path):
 
     changes = diff(publish_with("cat/1.png", "dog/2.png"), publish_with("ant/3.png"))
     assert (changes.added, changes.changed, changes.unchanged) == (1, 0, 2)
-
-
-def test_the_refusal_to_purge_names_a_saved_profile_which_can_be_purged_first(md):
-    version = md.publish(md.draft("dataset", "pets", data={"id": [1]}))
-    saved = record(md, profile(md.open(version)))
-    md.archive(version)
-    with pytest.raises(Referenced, match="pets-profile@"):
-        md.purge(version)
-    md.purge(md.archive(saved))
-    assert md.purge(version).state == "PURGED"
 
 
 @pytest.mark.parametrize("given", [pa.table({"a": [1]}), {"a": [1]}, "pets@1.0.0"], ids=["table", "dict", "name"])

@@ -188,3 +188,27 @@ def test_decimals_are_not_rounded_to_match_floats_in_another_file(directory):
 
 def test_the_lock_file_of_an_open_workbook_is_not_data(directory):
     assert list(directory({"a.csv": "x\n1\n", "~$a.xlsx": b"\x05alice   "})) == [{"x": 1}]
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("3.parquet", {"month": [3]}),
+        ("3.jsonl", '{"month": 3}\n'),
+        ("3.json", '[{"month": 3}]'),
+        ("3.json", '{"month": 3}\n{"month": 4}\n'),
+        ("3.orc", "ORC"),
+    ],
+)
+def test_rows_in_another_format_than_most_are_refused_unless_the_format_is_named(directory, name, content):
+    files = {"1.csv": "month\n1\n", "2.csv": "month\n2\n", name: content}
+    with pytest.raises(NotATable, match=f"would lack the rows of {name}.*--format.*Nothing was published"):
+        directory(files)
+    assert directory(files, format="csv").to_arrow()["month"].to_pylist() == [1, 2]
+
+
+def test_a_description_beside_a_table_holds_no_rows(directory):
+    files = {f"{month}.parquet": {"month": [month]} for month in (1, 2, 3)}
+    with pytest.warns(DataWarning, match="left out"):
+        data = directory(files | {"schema.json": '{\n  "fields": [{"name": "month"}]\n}', "notes.txt": "by month"})
+    assert data.to_arrow()["month"].to_pylist() == [1, 2, 3]

@@ -40,7 +40,7 @@ def test_versions_never_overwrite_each_other(md):
 def test_a_file_stays_in_place_or_is_copied_to_the_uri(md, tmp_path):
     path = tmp_path / "my rows.csv"
     path.write_text("a\n1\n")
-    assert md.draft("dataset", "d", data=path).uri == path.as_uri()
+    assert md.draft("dataset", "d", data=path, copy=False).uri == path.as_uri()
     root = tmp_path / "shared"
     root.mkdir()
     copied = md.draft("dataset", "d", data=str(path), uri=str(root))

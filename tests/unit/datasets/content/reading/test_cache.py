@@ -97,7 +97,7 @@ def test_a_modified_remote_file_is_rejected(md, web, version):
 def test_a_modified_local_file_is_rejected(md, tmp_path):
     path = tmp_path / "notes.txt"
     path.write_text("as it was")
-    version = md.publish(md.draft("dataset", "notes", data=path))
+    version = md.publish(md.draft("dataset", "notes", data=path, copy=False))
     assert md.open(version).open().read() == b"as it was"
     path.write_text("as it is!")
     with pytest.raises(Changed):

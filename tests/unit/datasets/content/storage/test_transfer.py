@@ -145,7 +145,7 @@ download(stored.uri, stored.digest, stored.properties, sys.argv[3])
 
 def test_a_large_manifest_is_stored_externally_and_verified(md, tmp_path):
     root = make(tmp_path / "images", {f"{n % 3}/{n}.png": b"%d" % n for n in range(1600)})
-    version = md.publish(md.draft("dataset", "images", data=root))
+    version = md.publish(md.draft("dataset", "images", data=root, copy=False))
     assert len(str(version.custom)) < 1000
     assert md.draft("dataset", "images", data=root).digest == version.digest
     data = md.open("images")

@@ -9,10 +9,10 @@ import threading
 import pytest
 
 import synod
+from synod.metadata.model.redaction import TextMask
 from synod.metadata.tracking.capture import output_text
 from synod.metadata.tracking.capture.logs import LogReader, _lines_after
 from synod.metadata.tracking.capture.output_text import OutputText
-from synod.metadata.tracking.capture.redaction import TextMask
 from synod.metadata.transfer.backup import api as backups
 
 KEY = "hf_" + "a1" * 17

@@ -1,4 +1,4 @@
-"""Redaction of secrets in a run's parameters, tags, command line and output: by their name, form or value."""
+"""Redaction of secrets in URLs, and in a run's parameters, tags, command line and output: by name, form or value."""
 
 from __future__ import annotations
 
@@ -49,6 +49,7 @@ _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords
 _URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
 # Git hosts take a token in place of the user. Other schemes have no secret there, as in ``abfs://container@account``.
 _URL_TOKEN: Final = re.compile(r"(https?://)[^\s:/?#@]+(?=(?::(?:x-oauth-basic)?)?@)", re.IGNORECASE)
+_URL_QUERY: Final = re.compile(r'(://[^\s?"]*+)(\?[^\s"]*)')
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
     r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
@@ -95,6 +96,15 @@ def redact(name: str, value: Any) -> Any:
     if is_secret(name, value):
         return REDACTED
     return _redact_text(value) if isinstance(value, str) else value
+
+
+def redact_urls(text: str) -> str:
+    """Mask the passwords, signatures and tokens of the URLs in a text. A path such as ``token=the/`` holds none."""
+    if "://" not in text:
+        return text
+    for credentials in (_URL_TOKEN, _URL_PASSWORD):
+        text = credentials.sub(rf"\1{REDACTED}", text)
+    return _URL_QUERY.sub(lambda url: url[1] + _redact_text(url[2]), text)
 
 
 def find_secrets(name: str, value: object) -> Iterator[str]:

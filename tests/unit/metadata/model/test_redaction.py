@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import synod
-from synod.metadata.tracking.capture.redaction import redact
+from synod.metadata.model.redaction import redact
 from synod.metadata.tracking.recorder import validate_params
 
 pytestmark = pytest.mark.heavy
