@@ -1,7 +1,6 @@
 """Dates that stayed text, such as ``2014-7-1``, ``9/28/24`` or ``Jan 5, 2024 3:30 PM``.
 
-The grammar covers every format for which publishing advises a type (`type_advice`). Constraints use it to compare such
-cells by value, and filters to notice that the order of the text is not that of the dates. It does not need Arrow.
+Drift reads them leniently, to compare their distributions. Filters and constraints never do: they need a type.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from contextlib import suppress
 from datetime import date
 from typing import Final, NamedTuple
 
-CENTURY_STARTS: Final = (1969, 1930)
-"""The first year that two digits can mean: for ``%y`` of `strptime`, and for a spreadsheet."""
+CENTURY_START: Final = 1969
+"""The first year that two digits can mean, as for ``%y`` of `strptime`."""
 
 _MONTH_NAMES: Final = (
     *("january", "february", "march", "april", "may", "june"),
@@ -41,10 +40,9 @@ _FORMATS: Final = tuple(
 
 
 class Reading(NamedTuple):
-    """What a date leaves open: whether ``1/2/24`` begins with the day, and the century of its year."""
+    """What a date leaves open: whether ``1/2/24`` begins with the day."""
 
     day_first: bool = False
-    century_start: int = CENTURY_STARTS[0]
 
 
 class TextDate(NamedTuple):
@@ -78,7 +76,7 @@ class TextDate(NamedTuple):
             month, day = day, month
         year = int(self.year)
         if self.has_short_year:
-            year = reading.century_start + (year - reading.century_start) % 100
+            year = CENTURY_START + (year - CENTURY_START) % 100
         with suppress(ValueError):
             return date(year, month, day).isoformat() + self.clock
         return None

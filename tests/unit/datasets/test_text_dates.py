@@ -25,7 +25,6 @@ def test_every_format_that_publishing_advises_is_read():
         ("1/2/24", Reading(), "2024-01-02"),
         ("1/2/24", Reading(day_first=True), "2024-02-01"),
         ("1/13/65", Reading(day_first=True), "2065-01-13"),
-        ("1/13/65", Reading(century_start=1930), "1965-01-13"),
         ("5-SEP-24 12:30 AM", Reading(), "2024-09-05 00:30:00"),
         ("2024-7-1T8:00:00.5 UTC", Reading(), "2024-07-01 08:00:00.5+00:00"),
         ("Mon, 07 Oct 2024 08:00:00 GMT", Reading(), "2024-10-07 08:00:00+00:00"),

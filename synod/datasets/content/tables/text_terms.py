@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable
+from fractions import Fraction
 from itertools import islice
 from typing import Any, Final
 
@@ -87,7 +88,7 @@ class TextColumn:
         in_utc = compares_in_utc(self._column, self._survey, own)
         times = parse_iso(pa.array(texts), own, in_utc=in_utc).drop_null()
         cells, kind = self._times(in_utc=in_utc)
-        return cells.isin(discrete_values.to_members([discrete_values.to_steps(each, kind) for each in times], kind))
+        return cells.isin(discrete_values.to_members([_steps(each, kind) for each in times], kind))
 
     def _may_be_respelt(self, text: str) -> bool:
         """Where a file has types, digits in quotes mean that text, and looking one up needs no scan."""
@@ -96,13 +97,19 @@ class TextColumn:
     def _compare_times(self, relation: str, bound: str, own: TextSurvey) -> Any:
         in_utc = compares_in_utc(self._column, self._survey, own)
         cells, kind = self._times(in_utc=in_utc)
-        steps = discrete_values.to_steps(parse_iso(pa.array([bound]), own, in_utc=in_utc)[0], kind)
+        steps = _steps(parse_iso(pa.array([bound]), own, in_utc=in_utc)[0], kind)
         return discrete_values.compare(cells, relation, steps, kind)
 
     def _times(self, *, in_utc: bool) -> tuple[Any, Any]:
         """Return the expression for the column's times, and their type."""
         kind = parse_iso(pa.array([], pa.string()), self._survey, in_utc=in_utc).type
         return parse_iso(pc.field(self._column.name), self._survey, in_utc=in_utc), kind
+
+
+def _steps(time: Any, kind: Any) -> Fraction:
+    steps = discrete_values.to_steps(time, kind)
+    assert steps is not None
+    return steps
 
 
 def _texts(members: Iterable[Any]) -> list[str]:
