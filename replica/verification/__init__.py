@@ -15,11 +15,10 @@ from .history import (
     Recorder,
     brief,
     merge_events,
-    parse_history,
-    read_history,
     text,
     write_history,
 )
+from .reader import parse_history, read_history
 from .verdict import Budget, Method, Report, Verdict, Violation
 
 __all__ = [

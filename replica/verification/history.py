@@ -1,4 +1,4 @@
-"""History file format: client invocations and their outcomes as JSON Lines, with a recorder and a parser.
+"""History file format: client invocations and their outcomes as JSON Lines, with a recorder.
 
 A history consists of a header, events and an end marker:
 
@@ -24,22 +24,20 @@ Rules
   versions.
 
 Bytes are written as text, one character per byte (`text`), which preserves the equality and order of keys. `Recorder`
-appends an event in a fraction of a microsecond and encodes events in batches. `read_history` reports errors by line.
+appends an event in a fraction of a microsecond and encodes events in batches.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import count
 from operator import itemgetter
 from os import PathLike
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal, TypeAlias
 
 import msgspec
-
-from replica.files.textfiles import TextFileError, decode_text, has_bom
 
 FORMAT: Final = "synod-history"
 VERSION: Final = 1
@@ -206,11 +204,11 @@ class History(msgspec.Struct, frozen=True):
         return sum(operation.stale and operation.outcome == "ok" for operation in self.operations)
 
     @classmethod
-    def of_events(cls, header: Header, events: Iterable[AnyEvent], *, first_line: int = 2) -> History:
-        """Pair invocations with their outcomes. Raises `HistoryError`."""
+    def of_events(cls, header: Header, events: Iterable[AnyEvent], lines: Iterable[int] | None = None) -> History:
+        """Pair invocations with outcomes. The events stand on ``lines``, or after the header. Raises `HistoryError`."""
         operations: dict[int, Operation] = {}
         faults = list(header.faults)
-        for line, event in enumerate(events, first_line):
+        for line, event in zip(lines or count(2), events, strict=False):
             match event:
                 case Invoke():
                     if event.id in operations:
@@ -315,7 +313,6 @@ def _invoked(operations: dict[int, Operation], identifier: int, line: int) -> Op
 # --------------------------------------------------------------------------------------------------------- recording
 
 _encoder: Final = msgspec.json.Encoder()
-_decoder: Final[msgspec.json.Decoder[Line]] = msgspec.json.Decoder(Line)
 
 
 class Recorder:
@@ -446,87 +443,6 @@ def write_history(history: History, path: str | PathLike[str]) -> None:
     events = list(history.events())
     with Path(path).open("wb") as sink:
         sink.write(_encoder.encode_lines((history.header, *events, End(events=len(events)))))
-
-
-# ----------------------------------------------------------------------------------------------------------- reading
-
-
-def read_history(path: str | PathLike[str]) -> History:
-    """Read a whole history. Raises `HistoryError`, which names the line, and `OSError`."""
-    return parse_history(Path(path).read_bytes())
-
-
-_EDN: Final = re.compile(rb"(?:[\s\[(]|;[^\n]*\n|#[\w./-]+)*+\{\s*:")
-"""A map whose first key is a keyword, after any brackets, comments and tags."""
-
-_JEPSEN_TEXT: Final = re.compile(rb"\s*(?:INFO\s[^\n]*? - )?(?:\d+|:nemesis)\s+:(?:invoke|info)\s")
-"""A process and the type of its event, as in Jepsen's history.txt or its log."""
-
-
-def parse_history(data: bytes) -> History:
-    """Parse a history from bytes. Raises `HistoryError`."""
-    if has_bom(data) or (b"\r" in data and b"\n" not in data):
-        try:
-            data = decode_text(data, "the history").encode()
-        except TextFileError as error:
-            raise HistoryError(1, str(error)) from None
-    if _EDN.match(data):
-        raise HistoryError(
-            1, "this looks like Jepsen's EDN, which Synod writes but cannot read: convert it to Synod's JSON Lines"
-        )
-    if _JEPSEN_TEXT.match(data):
-        raise HistoryError(1, "this looks like Jepsen's text log, which Synod cannot read: convert it to JSON Lines")
-    lines = data.split(b"\n")
-    # A final line feed leaves an empty piece, and editors may add blank lines.
-    whole = not lines[-1].strip()
-    while lines and not lines[-1].strip():
-        lines.pop()
-    if not lines:
-        raise HistoryError(1, "the history is empty; its first line must be a header")
-    header = _parse_line(lines[0], 1, cut=not whole and len(lines) == 1)
-    if not isinstance(header, Header):
-        raise HistoryError(1, f"a history begins with a header, not with {_kind(header)!r}")
-    if header.format != FORMAT:
-        raise HistoryError(1, f"the format is {header.format!r}, not {FORMAT!r}")
-    if header.version != VERSION:
-        raise HistoryError(1, f"the history has version {header.version}; this program reads version {VERSION}")
-    events: list[AnyEvent] = []
-    end = 0
-    for number, raw in enumerate(lines[1:], 2):
-        if end:
-            if not raw.strip():
-                continue  # editors add an empty line at the end
-            raise HistoryError(number, f"something follows the end, which was on line {end}")
-        line = _parse_line(raw, number, cut=not whole and number == len(lines))
-        if isinstance(line, Header):
-            raise HistoryError(number, "a second header; histories cannot be joined end to end")
-        if isinstance(line, End):
-            if line.events != len(events):
-                raise HistoryError(number, f"the end counts {line.events} events, but {len(events)} precede it")
-            end = number
-        else:
-            events.append(line)
-    if not end:
-        raise HistoryError(len(lines), "the history is truncated: after this line its end is missing")
-    return History.of_events(header, events)
-
-
-def _parse_line(raw: bytes, number: int, *, cut: bool) -> Line:
-    try:
-        return _decoder.decode(raw)
-    except msgspec.ValidationError as error:
-        raise HistoryError(number, f"malformed: {error}") from None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        if cut:
-            raise HistoryError(number, "the history is truncated in the middle of this line") from None
-        what = "it is empty" if not raw.strip() else str(error)
-        if isinstance(error, UnicodeDecodeError) or "UTF-8" in what or b"\0" in raw:
-            what = "it is not UTF-8: save it as UTF-8"
-        raise HistoryError(number, f"malformed: {what}") from None
-
-
-def _kind(line: Line) -> str:
-    return str(type(line).__struct_config__.tag)
 
 
 # ------------------------------------------------------------------------------------------------------------- bytes

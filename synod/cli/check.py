@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,8 +16,9 @@ from replica.text.plurals import counted
 from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
 from replica.verification.diagram import draw_report
 from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines
-from replica.verification.history import History, HistoryError, read_history
+from replica.verification.history import History, HistoryError
 from replica.verification.projection import Projection, project
+from replica.verification.reader import read_history
 from replica.verification.verdict import STATES_MAX, Budget, Report, Verdict
 from synod.cli.arguments import Duration, OutputPath
 from synod.cli.lazy import one_line
@@ -28,8 +30,11 @@ PREFIX_SHOWN: Final = 12
 
 
 @click.command(name="check")
-@click.argument("path", metavar="HISTORY", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument(
+    "paths", metavar="HISTORY...", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, path_type=Path)
+)
 @click.option("--model", "model_name", metavar="MODEL", help="Default: the one that the history names.")
+@click.option("--initial", type=int, help="What the registers of a history from Jepsen hold at first.  [default: nil]")
 @click.option("--html", metavar="OUT", type=OutputPath(), help="Write a diagram of the result.")
 @click.option(
     "--budget",
@@ -56,11 +61,12 @@ PREFIX_SHOWN: Final = 12
     help="The layout: one file of [key value] pairs, a directory with a file per key, or a key-value log.  "
     "[default: jepsen]",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each history.")
 def check_history(
     *,
-    path: Path,
+    paths: Sequence[Path],
     model_name: str | None,
+    initial: int | None,
     html: Path | None,
     budget: int,
     seconds: float | None,
@@ -71,10 +77,12 @@ def check_history(
 ) -> None:
     """Check whether a recorded HISTORY of client operations is linearizable.
 
+    It may be in Synod's format, or Jepsen's EDN or log. Several histories are checked one by one.
+
     For the replicas of a running cluster use `synod verify`, and for the files of a stopped one `synod inspect`.
 
     \b
-    Exit status:
+    Exit status, for several histories the first of 2, 1, 3 and 0 that applies:
       0  ok: a linearization was found
       1  violation: there is none
       2  usage error, or a malformed history (the line is named)
@@ -82,45 +90,62 @@ def check_history(
     """
     if reader is not None and edn is None:
         raise click.UsageError("--edn-for needs --edn OUT")
-    if edn is not None and edn.exists() and (edn.samefile(path) or (edn.is_dir() and any(edn.iterdir()))):
+    if len(paths) > 1 and (html or edn):
+        raise click.UsageError("--html and --edn take one history")
+    if edn is not None and edn.exists() and (edn.samefile(paths[0]) or (edn.is_dir() and any(edn.iterdir()))):
         raise click.BadParameter(f"{edn} is the history itself, or a directory that is not empty", param_hint="--edn")
-    started = time.monotonic()
-    with gc_disabled():
-        history = _read(path)
+    statuses, limits = set(), Budget(states=budget, seconds=seconds)
+    for path in paths:
+        started = time.monotonic()
+        try:
+            history, report = _check(path, model_name, initial, limits, witness=not force_search)
+        except click.UsageError as error:
+            if len(paths) == 1:
+                raise
+            click.echo(printable(f"Error: {error.format_message()}"), err=True)
+            statuses.add(error.exit_code)
+            continue
+        elapsed = time.monotonic() - started
+        statuses.add(EXIT_STATUS[report.verdict])
+        _write_files(history, report, html, edn, reader)
+        if as_json:
+            click.echo(json_text(msgspec.to_builtins(report) | {"seconds": round(elapsed, 3), "path": str(path)}))
+        elif len(paths) == 1:
+            _print(history, report, elapsed)
+        else:
+            click.echo(printable(f"{report.verdict:<9}  {path}: {report.explanation}"))
+    if html is not None and not as_json:
+        click.echo(printable(f"diagram     {html}"))
+    sys.exit(min(statuses, key=(2, 1, 3, 0).index))
+
+
+def _check(
+    path: Path, model_name: str | None, initial: int | None, budget: Budget, *, witness: bool
+) -> tuple[History, Report]:
     try:
+        with gc_disabled():
+            history = read_history(path, initial=initial)
         model = find_model(history.header.model if model_name is None else model_name)
-        report = check(history, model, budget=Budget(states=budget, seconds=seconds), witness=not force_search)
+        report = check(history, model, budget=budget, witness=witness)
     except UnknownModel as error:
-        raise click.BadParameter(str(error), param_hint="--model") from None
+        raise click.BadParameter(f"{path}: {error}", param_hint="--model") from None
     except HistoryError as error:
         raise click.UsageError(f"{path}: {error}") from None
-    elapsed = time.monotonic() - started
+    except OSError as error:
+        raise click.UsageError(f"{path} cannot be read: {one_line(error)}") from None
     if not history.operations:
         click.echo(printable(f"warning: {path} has no operations, so nothing was checked"), err=True)
+    return history, report
+
+
+def _write_files(history: History, report: Report, html: Path | None, edn: Path | None, reader: str | None) -> None:
     if html is not None:
         try:
             html.write_text(draw_report(history, report), encoding="utf-8")
         except OSError as error:
             raise click.BadParameter(one_line(error), param_hint="--html") from None
     if edn is not None:
-        _export(project(history, model.name), edn, reader or "jepsen")
-    if as_json:
-        facts = msgspec.to_builtins(report) | {"seconds": round(elapsed, 3)}
-        click.echo(json_text(facts))
-    else:
-        _print(history, report, elapsed)
-        if html is not None:
-            click.echo(printable(f"diagram     {html}"))
-    sys.exit(EXIT_STATUS[report.verdict])
-
-
-def _read(path: Path) -> History:
-    try:
-        return read_history(path)
-    except HistoryError as error:
-        raise click.UsageError(f"{path}: {error}") from None
-    except OSError as error:
-        raise click.UsageError(f"{path} cannot be read: {one_line(error)}") from None
+        _export(project(history, report.model), edn, reader or "jepsen")
 
 
 def _export(projection: Projection, path: Path, reader: str) -> None:

@@ -14,7 +14,7 @@ from replica.client import InvalidArgument
 from replica.client.transport.addresses import Addresses
 from replica.client.transport.grpc import parse_endpoints
 from replica.node.config import ConfigurationError, load_config
-from replica.verification.history import HistoryError, parse_history
+from replica.verification import HistoryError, parse_history
 from synod.cli import main
 from synod.metadata.transfer.files import TransferFileError, read_lines
 

@@ -114,16 +114,19 @@ def test_revisions_guide_the_search_among_keys_that_transactions_connect(tmp_pat
     assert CliRunner().invoke(main, ["check", path, "--budget", "3000"]).exit_code == 0
 
 
-@pytest.mark.parametrize("start", ["", "[", "; a comment\n(", "#jepsen.history.Op"])
-def test_a_history_in_edn_is_refused_as_such(run, start):
-    result = run(content=start.encode() + b"{:process 0, :type :invoke, :f :read, :value nil}")
-    assert (result.exit_code, "Jepsen's EDN" in result.output) == (2, True)
+def test_several_histories_are_all_checked_and_the_worst_decides_the_status(tmp_path):
+    def check(*names, options=()):
+        return CliRunner().invoke(main, ["check", *options, *(str(tmp_path / name) for name in names)])
 
-
-@pytest.mark.parametrize("start", ["0\t:invoke", "12   :invoke", ":nemesis\t:info", "INFO  jepsen.util - 3\t:invoke"])
-def test_a_text_log_of_jepsen_is_refused_as_such(run, start):
-    result = run(content=start.encode() + b"\t:read\tnil\n")
-    assert (result.exit_code, "Jepsen's text log" in result.output) == (2, True)
+    for name, value in {"good": "nil", "bad": "1", "broken": "["}.items():
+        (tmp_path / name).write_text(f"0 :invoke :read nil\n0 :ok :read {value}\n")
+    assert (check("good", "good").exit_code, check("bad", "good").exit_code) == (0, 1)
+    result = check("broken", "bad", "good")
+    assert (result.exit_code, [line.split()[0] for line in result.stdout.splitlines()]) == (2, ["violation", "ok"])
+    assert "broken: line 2" in result.stderr
+    reports = map(json.loads, check("bad", "good", options=["--json", "--initial", "1"]).stdout.splitlines())
+    assert [(each["path"][-3:], each["verdict"]) for each in reports] == [("bad", "ok"), ("ood", "violation")]
+    assert "take one history" in check("good", "bad", options=["--html", str(tmp_path / "out")]).output
 
 
 @pytest.mark.parametrize("arguments", [(), ("--json",)])

@@ -19,11 +19,10 @@ from replica.verification.history import (
     Recorder,
     brief,
     merge_events,
-    parse_history,
-    read_history,
     text,
     write_history,
 )
+from replica.verification.reader import parse_history, read_history
 
 HEADER = '{"type":"header","format":"synod-history","version":1,"model":"register"}'
 INVOKE = '{"type":"invoke","id":1,"client":"a","operation":"write","key":"x","arguments":{"value":"1"},"time":1.0}'

@@ -7,7 +7,7 @@ from bench.simulated.service import ReadService
 from bench.suites.faults import parse_faults
 from replica.consensus.registry import BUILT_IN
 from replica.simulation.environment.world import World
-from replica.verification.history import read_history
+from replica.verification import read_history
 from tests.unit.bench.simulated.simulated_faults_support import FOLLOWER_CHOICES, simulate
 
 

@@ -11,7 +11,7 @@ from bench.runs.planning import resolve
 from bench.suites.config import ClusterShape, Experiment, Load, SuiteError, Sweep, TargetEntry
 from bench.workloads.config import WorkloadError, load_workload, workload_fields
 from bench.workloads.traces.share import divide_trace
-from replica.verification.history import read_history
+from replica.verification import read_history
 from tests.unit.bench.simulated.simulated_faults_support import simulate
 
 HEADER = "time,operation,key,value_size,region\n"
