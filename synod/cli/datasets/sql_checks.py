@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from msgspec.structs import replace
 
 from replica.extras import extra
 from replica.text.output import printable
@@ -47,6 +48,7 @@ def run_sql(
     """Check a version or a file, and write all offending rows to ``output``. A file needs no store for itself."""
     with extra("data"):
         from synod.datasets.checks.runner import run_queries
+        from synod.datasets.content import ReadOptions
 
     def open_version(name: str) -> Data:
         with connect_metadata(connection) as metadata:
@@ -54,8 +56,11 @@ def run_sql(
         protect_inputs([output], [other])
         return other
 
-    data = _open_file(source, options) if isinstance(source, str) else source.with_options(options)
-    report = run_queries(data, queries, open_version, examples=None if output else limit)
+    if isinstance(source, str):
+        # The types are declared afterwards, so that a cell which misses one is a violation, and no error.
+        source = _open_file(source, replace(options, types={}))
+        options = ReadOptions(types=options.types)
+    report = run_queries(source, queries, open_version, examples=None if output else limit, options=options)
     if output:
         protect_labels(output)
         write_table(_offending_rows(report, is_csv=output.suffix.lower() == ".csv"), output)
@@ -67,12 +72,14 @@ def _open_file(location: str, options: ReadOptions) -> Data:
     from synod.datasets.content import Cache, Data
     from synod.datasets.content.manifest import MANIFEST
     from synod.datasets.content.publishing.publisher import Publisher
+    from synod.datasets.content.tables.type_advice import is_about_text
     from synod.filestore.errors import warn_about
     from synod.metadata.model import Artifact
 
     uri, digest, manifest = Publisher(location, (), options, Cache(), None, unique=True).publish_path(location, "")
     for message in manifest.warnings:
-        warn_about(location, message)
+        if not is_about_text(message):  # a query that depends on such a column is undecided
+            warn_about(location, message)
     custom = {MANIFEST: manifest.as_property()}
     return Data(Artifact(id=0, type="file", name=location, uri=uri, digest=digest, custom=custom))
 

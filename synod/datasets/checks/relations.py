@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import tempfile
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
+from msgspec.structs import replace
 
 from synod.datasets.checks.syntax import TableName, quote_name
-from synod.datasets.content import Data
+from synod.datasets.content import Data, ReadOptions
 from synod.datasets.content.connectors.schemas import empty_table
+from synod.datasets.content.tables.checked import read_for_check
+from synod.datasets.content.tables.column_types import ColumnType
 from synod.datasets.content.tables.values import plain_values, shown_numbers
 from synod.datasets.exploration.sample_table import SampleTable
 from synod.datasets.exploration.workspace import plain_column
@@ -22,15 +26,44 @@ MEMORY_BYTES_MAX: Final = 256 << 20
 
 
 class Relation:
-    """The rows of all splits of some data, or a row for each of its files."""
+    """The rows of all splits of some data, or a row for each of its files.
 
-    def __init__(self, data: Data, directory: str) -> None:
-        self.data, self._directory = data, directory
-        self._samples = SampleTable(data)
+    ``options`` are those that a reader declares. A cell that misses its declared type is null.
+    """
+
+    def __init__(self, data: Data, options: ReadOptions, directory: str) -> None:
+        self.data = data if options == ReadOptions() else data.with_options(options)
+        self._undeclared, self._options, self._directory = data, options, directory
+        self._samples = SampleTable(self.data)
         self.schema = self._samples.schema
         self.names = _sql_names(self.schema.names)
         """The names of the columns, by the names that a query uses."""
         self._columns: dict[str, Any] = {}
+        self.misfits: dict[str, list[int]] = {name: [] for name in options.types}
+        """For each column that `options` declares, the zero-based rows whose cells miss its type."""
+        if options.types:
+            self._read_declared()
+
+    def _read_declared(self) -> None:
+        tables: list[Any] = []
+        for section in self._undeclared._sections():
+            checked, start = read_for_check(section, self._options, lambda _: []), sum(map(len, tables))
+            tables.append(_as_values(checked.rows))
+            for each in checked.misfits:
+                self.misfits[each.column] += [start + row for row in each.rows]
+        table = pa.concat_tables(tables)
+        self._columns.update(zip(table.column_names, table.columns, strict=True))
+
+    def misfit_cells(self, name: str, limit: int | None) -> Any:
+        """Return the first `misfits` of a column as they are written, with their row numbers from 1."""
+        written = SampleTable(self._undeclared.with_options(replace(self._options, types={name: "string"})))
+        rows = pa.array(self.misfits[name][:limit])
+        cells = pa.chunked_array([batch.column(0) for batch in written.batches([name])]).take(rows)
+        return pa.table([pc.add(rows, 1), cells], ["row" if name != "row" else "row number", name])
+
+    def column_type(self, name: str) -> ColumnType:
+        """Describe a column. The names of files are text for certain."""
+        return self.data._column_type(name) if self.data.is_table else ColumnType(name, is_declared=True)
 
     @property
     def is_columnar(self) -> bool:
@@ -58,12 +91,13 @@ class Relation:
             self._columns.update(zip(missing, table.columns, strict=True))
         return bool(missing)
 
-    def create_view(self, connection: Any, name: TableName) -> None:
+    def create_view(self, connection: Any, name: TableName, replacements: Mapping[str, Any]) -> None:
         """Create or replace a view. A column that has not been read fails the query that evaluates it."""
         self.read(() if self._columns else self.schema.names[:1])
         codes = {column: f"c{number}" for number, column in enumerate(self.schema.names)}
         source = f"source {id(self)}"
-        connection.register(source, pa.table({codes[column]: cells for column, cells in self._columns.items()}))
+        values = {**self._columns, **replacements}
+        connection.register(source, pa.table({codes[column]: cells for column, cells in values.items()}))
         cells = {column: codes[column] for column in self._columns}
         if unread := [column for column in codes if column not in cells]:
             kinds = connection.from_arrow(self._empty(unread).rename_columns([codes[each] for each in unread])).types

@@ -5,18 +5,19 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 import duckdb
 import pyarrow as pa
 
 from replica.client import SynodError
-from synod.datasets.checks.doubts import find_doubts
-from synod.datasets.checks.queries import Query
+from synod.datasets.checks.doubts import resolve_text
+from synod.datasets.checks.queries import Query, require_distinct
 from synod.datasets.checks.relations import Relation
 from synod.datasets.checks.results import Outcome, Report, name_in_split
 from synod.datasets.checks.syntax import CHECKED, Syntax, TableName, quote_text
-from synod.datasets.content import ContentError, Data
+from synod.datasets.content import ContentError, Data, ReadOptions
 
 OpenVersion: TypeAlias = Callable[[str], Data]
 
@@ -29,15 +30,23 @@ _TABLE_ADVICE: Final = f'The checked table is called {CHECKED}, and another vers
 _FILE_ADVICE: Final = 'a check cannot read files or the network. Publish the table, and name it as "NAME@VERSION"'
 
 
-def run_queries(data: Data, queries: Iterable[Query], open_version: OpenVersion, *, examples: int | None) -> Report:
+def run_queries(
+    data: Data,
+    queries: Iterable[Query],
+    open_version: OpenVersion,
+    *,
+    examples: int | None,
+    options: ReadOptions | None = None,
+) -> Report:
     """Run checks on a version, or on one of its splits. A query that fails is undecided, and the others still run.
 
     Args:
         open_version: opens the other versions that the queries name.
         examples: how many offending rows of each check to return; None for all.
+        options: what the reader declares about the version. Each declared type is a check of its own.
 
     Raises:
-        ContentError: the columns of the checked version cannot be found.
+        ContentError: the checked version cannot be read, or does not fit the options.
     """
     if examples is not None and examples < 0:
         raise ValueError(f"examples cannot be negative, and is {examples}")
@@ -45,25 +54,31 @@ def run_queries(data: Data, queries: Iterable[Query], open_version: OpenVersion,
         connection.execute(f"SET temp_directory = {quote_text(f'{directory}/duckdb')}")
         connection.execute("SET enable_progress_bar = false")
         connection.execute("SET enable_external_access = false")
-        return _Runner(connection, data, open_version, directory).run(queries, examples)
+        return _Runner(connection, data, options or ReadOptions(), open_version, directory).run(queries, examples)
 
 
 class _Runner:
     """The checks of one call, which share the columns that have been read."""
 
-    def __init__(self, connection: Any, data: Data, open_version: OpenVersion, directory: str) -> None:
+    def __init__(
+        self, connection: Any, data: Data, options: ReadOptions, open_version: OpenVersion, directory: str
+    ) -> None:
         self._connection, self._open_version, self._directory = connection, open_version, directory
-        self._checked = Relation(data, directory)
+        self._options = options
+        self._checked = Relation(data, options, directory)
         self._versions = {CHECKED: data}
         self._relations = {TableName(CHECKED, ""): self._checked}
 
     def run(self, queries: Iterable[Query], examples: int | None) -> Report:
         parsed = {query: self._parse(query.sql) for query in queries}
         self._read_ahead([each for each in parsed.values() if isinstance(each, Syntax)])
-        rows, outcomes = len(self._checked), []
+        decided = [(f"type of {name}", self._decide_type(name, examples)) for name in self._checked.misfits]
+        require_distinct([*(name for name, _ in decided), *(query.name for query in parsed)])
         for query, syntax in parsed.items():
             fields = self._decide(query.sql, syntax, examples) if isinstance(syntax, Syntax) else _undecided(syntax)
-            outcomes.append(Outcome(name=name_in_split(query.name, self._checked.data.split_name), rows=rows, **fields))
+            decided.append((query.name, fields))
+        rows, split = len(self._checked), self._checked.data.split_name
+        outcomes = [Outcome(name=name_in_split(name, split), rows=rows, **fields) for name, fields in decided]
         others = {name: each.name for name, each in self._versions.items() if name != CHECKED}
         return Report(rows=rows, checks=tuple(outcomes), versions=others)
 
@@ -83,19 +98,24 @@ class _Runner:
         else:
             checked.read(checked.named({name for each in own for name in each.names}))
 
+    def _decide_type(self, column: str, examples: int | None) -> dict[str, Any]:
+        count = len(self._checked.misfits[column])
+        cells = self._checked.misfit_cells(column, examples) if count and examples != 0 else None
+        return {"result": "failed" if count else "passed", "violations": count, "examples": cells}
+
     def _decide(self, sql: str, syntax: Syntax, examples: int | None) -> dict[str, Any]:
         """Return the fields of an `Outcome`."""
         try:
             tables = self._open_tables(syntax)
-            if doubt := next(find_doubts(syntax, tables), ""):
-                return _undecided(doubt)
+            times = {name: resolve_text(syntax, name, relation) for name, relation in tables.items()}
+            select = partial(self._select, tables=tables, times=times)
             self._connection.execute(f"SET TimeZone = {quote_text(_time_zone(syntax, tables.values()))}")
             source = f"query({quote_text(sql)})"
-            (count,) = self._select(f"SELECT count(*) FROM {source}", tables).column(0).to_pylist()
+            (count,) = select(f"SELECT count(*) FROM {source}").column(0).to_pylist()
             if not count or examples == 0:
                 return {"result": "failed" if count else "passed", "violations": count}
             limit = "" if examples is None else f" LIMIT {examples:d}"
-            return {"result": "failed", "violations": count, "examples": self._select(f"FROM {source}{limit}", tables)}
+            return {"result": "failed", "violations": count, "examples": select(f"FROM {source}{limit}")}
         except (duckdb.Error, pa.ArrowException, ContentError, SynodError) as error:
             return _undecided(_explain(error))
 
@@ -107,15 +127,18 @@ class _Runner:
                 self._versions[name.version] = self._open_version(name.version)
             if name not in self._relations:
                 data = self._versions[name.version]
-                self._relations[name] = Relation(data.split(name.split) if name.split else data, self._directory)
+                options = self._options if name.version == CHECKED else ReadOptions()
+                self._relations[name] = Relation(
+                    data.split(name.split) if name.split else data, options, self._directory
+                )
             self._relations[name].read(self._relations[name].named(syntax.names))
         return {name: self._relations[name] for name in syntax.tables}
 
-    def _select(self, sql: str, tables: Mapping[TableName, Relation]) -> Any:
+    def _select(self, sql: str, tables: Mapping[TableName, Relation], times: Mapping[TableName, Any]) -> Any:
         """Run a query on the columns that have been read. If that fails, it may need the others, as a star does."""
         while True:
             for name, relation in tables.items():
-                relation.create_view(self._connection, name)
+                relation.create_view(self._connection, name, times[name])
             try:
                 return self._connection.sql(sql).to_arrow_table()
             except duckdb.Error:

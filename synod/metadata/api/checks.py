@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from replica.client import PermissionDenied
 from replica.extras import extra
@@ -21,14 +21,19 @@ if TYPE_CHECKING:
 
 
 def run_sql(
-    data: Data, sql: str | os.PathLike[str], open_version: Callable[[str], Data], examples: int | None
+    data: Data,
+    sql: str | os.PathLike[str],
+    open_version: Callable[[str], Data],
+    examples: int | None,
+    options: Mapping[str, Any] | None,
 ) -> Report:
     """Run the queries of a text or of a file."""
     with extra("data"):
         from synod.datasets.checks.runner import run_queries
+        from synod.datasets.content.options import read_options
 
     queries = read_queries([Path(sql)]) if isinstance(sql, os.PathLike) else parse_queries(as_text("sql", sql))
-    return run_queries(data, queries, open_version, examples=examples)
+    return run_queries(data, queries, open_version, examples=examples, options=read_options(options))
 
 
 def record_if_allowed(metadata: Metadata, version: int, checks: Sequence[Check], *, is_required: bool) -> str:

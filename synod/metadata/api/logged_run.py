@@ -483,6 +483,7 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
         sql: str | os.PathLike[str],
         *,
         split: str | None = None,
+        options: Mapping[str, Any] | None = None,
         examples: int | None = 5,
         record: bool | None = None,
     ) -> Report:
@@ -492,6 +493,7 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
             sql: queries that select offending rows of the table ``data``, each below a line ``-- name: NAME``; or the
                 `pathlib.Path` of a file of them.
             split: check only this split.
+            options: ``types``, ``missing`` and ``century``, as for `Data.with_options`.
             examples: how many offending rows of each check to return; None for all.
             record: by default, a caller who may only read gets a warning. With True it gets `PermissionDenied`.
 
@@ -502,7 +504,8 @@ class LoggedVersion(Artifact, frozen=True, kw_only=True, dict=True, eq=False):
         def open_version(name: str) -> Data:
             return self._connection.call(lambda md: md.open(name, storage_options=self._storage_options))
 
-        report = run_sql(self.open() if split is None else self.open().split(split), sql, open_version, examples)
+        data = self.open() if split is None else self.open().split(split)
+        report = run_sql(data, sql, open_version, examples, options)
         if record is not False:
             save = partial(record_if_allowed, version=self.id, checks=report.checks, is_required=bool(record))
             if refusal := self._connection.call(save):

@@ -108,3 +108,12 @@ def test_the_guide_shows_what_the_commands_print(tmp_path, monkeypatch):
     assert len(steps) == 4
     for command, _, shown in (step.partition("\n") for step in steps):
         assert CliRunner().invoke(main, command).stdout == shown
+
+
+@pytest.mark.parametrize("table", ["t.csv", "t@latest"])
+def test_a_dirty_table_is_gated_with_declared_types(check, run, table):
+    Path("t.csv").write_text("id,age\n1,old\n2,9\n3,-999\n4,100\n")
+    run("publish", "t", "t.csv")
+    assert "--type age=" in check("adults", status=1, table=table)
+    found = json.loads(check("adults", "--type", "age=int", "--missing", "-999", "--json", status=7, table=table))
+    assert [each["examples"] for each in found["checks"]] == [[{"row": 1, "age": "old"}], [{"id": 2, "age": 9}]]

@@ -5,6 +5,7 @@ import pytest
 
 from synod.datasets.checks.queries import Query
 from synod.datasets.checks.runner import run_queries
+from synod.datasets.content import ReadOptions
 
 ROWS = {"n": [1, 2], "size": ["100 oz", "9 oz"], "name": ["NULL", "Bo"]}
 
@@ -59,13 +60,37 @@ def test_other_uses_of_text_are_decided(check, sql, count):
     "sql",
     [
         "FROM data WHERE name IS NULL",
-        "FROM data WHERE NOT (COLUMNS(*) IS NOT NULL)",
+        "FROM data WHERE COLUMNS('na.*') IS NULL",
         "SELECT count(name) FROM data HAVING count(name) < count(*)",
     ],
 )
 def test_a_spelled_missing_value_passes_no_test_for_null(check, sql):
     outcome = check(sql)
     assert (outcome.result, "--missing NULL" in outcome.reason) == ("undecided", True)
+    assert check(sql, missing=["NULL"]).result == "failed"
+
+
+@pytest.mark.parametrize("suffix", ["csv", "parquet"])
+def test_an_empty_text_passes_no_test_for_null(md, table, suffix):
+    frame = pd.DataFrame({"n": [1, 2], "name": ["", "Bo"]})
+    data = table(f"t.{suffix}", frame.to_csv(index=False) if suffix == "csv" else frame.to_parquet())
+    for options, results in ((None, {"failed", "undecided"}), (ReadOptions(missing=("",)), {"failed"})):
+        query = Query("q", "FROM data WHERE name IS NULL")
+        assert run_queries(data, [query], md.open, examples=0, options=options).verdict in results
+
+
+@pytest.mark.parametrize(
+    ("cells", "bound"),
+    [
+        (["2024-01-01T09:00", "2024-01-01 11:00", "NA"], "2024-01-01 10:00"),
+        (["2024-01-01T12:00+03:00", "2024-01-01T11:00Z"], "2024-01-01 10:00:00+00"),
+        (["09:30", "11:00"], "9:45"),
+        (["2024-01", "2024-10"], "2024-02"),
+    ],
+)
+def test_iso_text_is_ordered_as_what_it_is(check, cells, bound):
+    rows = {"n": range(len(cells)), "x": cells}
+    assert [check(f"FROM data WHERE x > '{bound}' AND n {test} 1", rows).violations for test in ("=", "<>")] == [1, 0]
 
 
 def test_ordered_categories_are_not_ordered_alphabetically(check):

@@ -11,7 +11,7 @@ import pytest
 from synod.datasets.checks import relations
 from synod.datasets.checks.queries import Query
 from synod.datasets.checks.runner import run_queries
-from synod.datasets.content import Data
+from synod.datasets.content import Data, ReadOptions
 
 
 @pytest.fixture
@@ -149,3 +149,13 @@ def test_names_stay_names(publish, check):
         data, 'SELECT "A" FROM data', 'SELECT "A:2" FROM data', 'SELECT "x"" FROM y; --" FROM data'
     )
     assert (unclear.result, selected(second), selected(quoted)) == ("undecided", [2], [3])
+
+
+def test_a_cell_that_misses_its_type_is_a_violation_and_the_others_are_compared(md, directory):
+    data = directory({"train.csv": "id,x\n1,100\n2,9\n", "test.csv": "id,x\n3,many\n4,NA\n5,20\n"})
+    queries = [Query("all", "FROM data WHERE x > 12"), Query("test", "FROM data.test WHERE x IS NULL")]
+    options = ReadOptions(types={"x": "int64", "id": "int64"})
+    wrong, right, *others = run_queries(data, queries, md.open, examples=None, options=options).checks
+    assert [(each.name, each.result) for each in (wrong, right)] == [("type of x", "failed"), ("type of id", "passed")]
+    assert wrong.examples["x"].to_pylist() == ["many"]
+    assert list(map(selected, others)) == [[1, 5], [3, 4]]
