@@ -70,6 +70,11 @@ class Relation:
         """True if reading some columns now and others later costs no more than reading all at once."""
         return self._samples.is_columnar
 
+    @property
+    def read_count(self) -> int:
+        """The number of columns that have been read."""
+        return len(self._columns)
+
     def __len__(self) -> int:
         return len(next(iter(self._columns.values()))) if self._columns else sum(map(len, self.data._sections()))
 

@@ -16,7 +16,7 @@ from synod.datasets.checks.doubts import resolve_text
 from synod.datasets.checks.queries import Query, require_distinct
 from synod.datasets.checks.relations import Relation
 from synod.datasets.checks.results import Outcome, Report, name_in_split
-from synod.datasets.checks.syntax import CHECKED, Syntax, TableName, quote_text
+from synod.datasets.checks.syntax import CHECKED, Syntax, TableName, quote_name, quote_text
 from synod.datasets.content import ContentError, Data, ReadOptions
 
 OpenVersion: TypeAlias = Callable[[str], Data]
@@ -66,6 +66,7 @@ class _Runner:
         self._connection, self._open_version, self._directory = connection, open_version, directory
         self._options = options
         self._checked = Relation(data, options, directory)
+        self._views: dict[tuple[str, str], object] = {}
         self._versions = {CHECKED: data}
         self._relations = {TableName(CHECKED, ""): self._checked}
 
@@ -138,12 +139,26 @@ class _Runner:
         """Run a query on the columns that have been read. If that fails, it may need the others, as a star does."""
         while True:
             for name, relation in tables.items():
-                relation.create_view(self._connection, name, times[name])
+                # Creating a view of 3,000 columns takes 0.1 s, so the next query reuses it if it can.
+                view, state = (name.version.lower(), name.split.lower()), (name, relation.read_count, [*times[name]])
+                if self._views.get(view) != state:
+                    relation.create_view(self._connection, name, times[name])
+                    self._views[view] = state
             try:
-                return self._connection.sql(sql).to_arrow_table()
+                return _fetch(self._connection.sql(sql))
             except duckdb.Error:
                 if not sum(each.read(each.schema.names) for each in tables.values()):
                     raise
+
+
+def _fetch(result: Any) -> Any:
+    """Return a result as an Arrow table. Intervals become text, because no file format holds Arrow's."""
+    casts = ["::VARCHAR" if str(kind) == "INTERVAL" else "" for kind in result.types]
+    if any(casts):
+        names = map(quote_name, result.columns)
+        cells = (f"#{number}{cast} AS {name}" for number, (cast, name) in enumerate(zip(casts, names, strict=True), 1))
+        result = result.project(", ".join(cells))
+    return result.to_arrow_table()
 
 
 def _undecided(reason: str) -> dict[str, Any]:

@@ -143,6 +143,11 @@ def test_values_mean_what_they_do_in_filters(publish, check, cells, condition, r
     assert selected(*check(publish(pa.table({"n": [0, 1], "x": cells})), f"FROM data WHERE {condition}")) == rows
 
 
+def test_an_interval_is_returned_as_text(publish, check):
+    (outcome,) = check(publish({"a": [1]}), "SELECT a, to_days(a::INT) AS late FROM data")
+    assert outcome.examples.to_pylist() == [{"a": 1, "late": "1 day"}]
+
+
 def test_names_stay_names(publish, check):
     data = publish({"a": [1], "A": [2], 'x" FROM y; --': [3]})
     unclear, second, quoted = check(
