@@ -21,7 +21,7 @@ from synod.datasets.content import ContentError, Data, ReadOptions
 
 OpenVersion: TypeAlias = Callable[[str], Data]
 
-_CONFIG: Final = {
+_CONFIG: Final[dict[str, Any]] = {
     "autoinstall_known_extensions": False,
     "autoload_known_extensions": False,
     "python_enable_replacements": False,
