@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -155,6 +155,18 @@ def _require_all_rows(selection: Selection, openers: Mapping[str, Any]) -> None:
             f"most files are {selection.format}, and their table would lack the rows of {abbreviate(tables, 3)}: "
             f"convert those, or set format to {selection.format} (--format) to leave them out"
         )
+
+
+def find_other_tables(manifest: Manifest, files: Iterable[File], open_file: Callable[[File], Any]) -> list[str]:
+    """Return those of the files that may hold rows, and that a manifest's table leaves out for their format."""
+    members = {manifest.files[index].name for index in manifest.table.members} if manifest.table else set()
+    left_out = (each for each in files if members and each.name not in members and _is_data(each.name))
+    return [
+        each.name
+        for each in left_out
+        if SUFFIXES.get(suffix_of(each.name)) != manifest.format
+        and _holds_rows(TableFile(each.name, partial(open_file, each)))
+    ]
 
 
 def _holds_rows(file: TableFile) -> bool:

@@ -12,11 +12,13 @@ import msgspec
 
 from replica.text.plurals import counted
 from synod.datasets.content.data import Data
+from synod.datasets.content.layouts.discovery import find_other_tables
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
 from synod.datasets.interfaces import Artifact
 from synod.filestore.errors import ContentError, NotATable, WrongKey
 from synod.filestore.files import File
+from synod.filestore.listing import abbreviate
 
 _log = logging.getLogger("synod.datasets")
 
@@ -86,7 +88,20 @@ class Predecessor:
                 error.args = (f"{error}{note}",)
             raise
 
-    def check_skipped_rows(
+    def check_rows(
+        self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, open_file: Callable[[File], Any]
+    ) -> None:
+        """Raise `NotATable` if an inherited option drops rows. A format confirms no file that came later."""
+        if "format" in self._omitted(read_options(given)):
+            known = {file.name for file in self.manifest.files}
+            if tables := find_other_tables(new, (file for file in new.files if file.name not in known), open_file):
+                raise NotATable(
+                    f"the table would lack the rows of {abbreviate(tables, 3)}. Nothing was published: convert those, "
+                    f"or set format to {new.format} (--format) to leave them out"
+                )
+        self._check_skipped_rows(given, new, open_file)
+
+    def _check_skipped_rows(
         self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, open_file: Callable[[File], Any]
     ) -> None:
         """Log the lines that an inherited ``skip_rows`` skips. Raises `NotATable` if they belong to the table."""

@@ -15,6 +15,7 @@ from synod.metadata.storage.file_paths import to_location
 ALWAYS: Final = (
     "names, digests, tags and lineage",
     "old revisions, until the store is compacted; then free pages on the replicas' disks, until `synod defrag`",
+    "the replicas' recent logs, until later writes replace them",
     "backups, exports, downloads into your directories, and old object versions in a bucket",
     "the data caches of other machines and consoles, until you repeat the purge there",
 )
@@ -22,9 +23,12 @@ ALWAYS: Final = (
 
 def erase_from_cache(purged: Sequence[Artifact], storage_options: Mapping[str, Any] | None, report: Deletion) -> None:
     """Remove the rows of purged versions, given as they were before, from the data cache. Blocks."""
+    from synod.datasets.content.cache import default_cache_directory
     from synod.datasets.content.cache_erasure import erase_cached
     from synod.filestore.errors import ContentError
 
+    if not default_cache_directory().is_dir():
+        return
     # A version that was purged before has a digest, but no list of its files.
     with_files = [each for each in purged if each.uri or each.digest]
     try:

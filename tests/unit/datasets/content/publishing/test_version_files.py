@@ -7,6 +7,8 @@ import pytest
 from synod.datasets.content import ContentError, WrongKey
 from synod.filestore.sources import local_path
 from synod.metadata import InvalidValue, WrongState
+from synod.metadata.mlflow.api.entities import Dataset
+from synod.metadata.mlflow.api.mapping import dataset_fields
 from tests.support.file_names import contents, make
 
 JANUARY, FEBRUARY = b"id,zip\n1,10\n", b"id,zip\n2,20\n"
@@ -14,6 +16,12 @@ JANUARY, FEBRUARY = b"id,zip\n1,10\n", b"id,zip\n2,20\n"
 
 def publish(md, data, **arguments):
     return md.draft("dataset", "d", data=data, publish="revision", **arguments)
+
+
+def declare_output(md, uri):
+    md.define_type("Step", kind="execution")
+    with md.execution("Step") as run:
+        run.output("Data", uri=uri)
 
 
 def stored(version, name=""):
@@ -120,8 +128,25 @@ def test_the_secret_of_a_url_is_never_stored(md, web, form):
         lambda: md.draft("dataset", "d", uri=url),
         lambda: md.put_artifact("Data", uri=url),
         lambda: md.update(plain, uri=url),
+        lambda: declare_output(md, url),
     ):
         with pytest.raises(InvalidValue, match="never stored") as refusal:
             store()
         assert "HIDDEN" not in str(refusal.value)
     assert not any(b"HIDDEN" in item.key + item.value for item in md.store.range(""))
+
+
+def test_an_inherited_format_leaves_out_no_new_rows(md, tmp_path):
+    source = make(tmp_path / "s", {"1.csv": JANUARY, "known.jsonl": b'{"id": 0}\n'})
+    publish(md, source, options={"format": "csv"})
+    publish(md, make(tmp_path, {"2.csv": FEBRUARY}) / "2.csv", add=True)
+    added = make(tmp_path, {"3.jsonl": b'{"id": 3}\n'}) / "3.jsonl"
+    with pytest.raises(ContentError, match=r"would lack the rows of 3\.jsonl\."):
+        publish(md, added, add=True)
+    assert len(md.open(publish(md, added, add=True, options={"format": "csv"}))) == 2
+
+
+def test_the_source_that_mlflow_records_for_a_data_set_has_no_signature():
+    source = '{"url": "https://ada:HIDDEN@host/t.csv?X-Amz-Signature=HIDDEN&v=2"}'
+    stored_source = dataset_fields("1", Dataset("t", "1a", "http", source))["custom"]["source"]
+    assert stored_source == source.replace("HIDDEN", "REDACTED")
