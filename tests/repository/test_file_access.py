@@ -7,7 +7,17 @@ SYNOD = Path(__file__).resolve().parents[2] / "synod"
 PACKAGES = ("metadata", "console", "complete_backup", "cli/md")
 
 OPENERS = {
-    *("Source", "StoredDirectory", "FileSet", "Data", "source_of", "read_files", "read_manifest", "url_to_fs"),
+    *(
+        "Source",
+        "StoredDirectory",
+        "FileSet",
+        "file_set",
+        "Data",
+        "source_of",
+        "read_files",
+        "read_manifest",
+        "url_to_fs",
+    ),
     *("list_stored_files", "verify_files", "fetch_files", "list_selection", "with_digests", "download", "describe"),
 }
 """The functions and classes through which an address becomes a file."""
@@ -52,7 +62,7 @@ EXEMPT = {
     },
     "It only measures or compares files, and passes on no content.": {
         *("metadata/transfer/backup/occupancy", "metadata/maintenance/relocation", "metadata/maintenance/space/usage"),
-        *("console/artifacts/pinned", "console/mlflow/version_downloads"),
+        *("console/artifacts/pinned", "console/mlflow/version_downloads", "metadata/maintenance/space/remains"),
     },
     "A console serves a path of its root to the caller, within `ArtifactScope` or `DataRoots`.": {
         *("console/artifacts/file_api", "console/artifacts/root", "console/mlflow/uploads", "console/pages/data"),

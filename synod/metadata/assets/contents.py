@@ -22,7 +22,7 @@ from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Asset, AssetKind
 from synod.metadata.model.arguments import as_uri, id_of
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.model.redaction import redact_urls
-from synod.metadata.objects.file_registry import file_set, lists_files
+from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import TagStore
@@ -293,6 +293,7 @@ def _last_version(
 ) -> LastVersion | None:
     """Return the files that the version in a new upload directory may reuse, or extend."""
     from synod.datasets.content.publishing.version_files import LastVersion
+    from synod.metadata.assets.stored_files import file_set
 
     if latest is None or not lists_files(latest):
         return None

@@ -47,6 +47,12 @@ def uri_in(root: str, path: str) -> str:
     return root + (quote(path) if root.startswith("file:") else path)
 
 
+def file_set(artifact: Artifact, options: StorageOptions) -> FileSet:
+    """Return verified access to an artifact's files, through the default cache."""
+    uri, label = artifact.uri, artifact.name or artifact.label
+    return FileSet(uri, artifact.digest, artifact.custom, label=label, cache=Cache(), storage_options=options)
+
+
 def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[StoredFile]:
     """Return the files in an artifact's manifest, or else those at its URI. Blocks, and raises `ContentError`."""
     top = Source(artifact.uri.removesuffix("/"), options)

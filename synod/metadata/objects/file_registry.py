@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -28,9 +28,6 @@ from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, p
 from synod.metadata.storage.holds import ScopedLease, new_hold_id
 from synod.metadata.storage.identity import StoreIdentity
 from synod.metadata.storage.transaction import TransactionBuilder
-
-if TYPE_CHECKING:
-    from synod.datasets.content.reading.fileset import FileSet
 
 PIN_TTL_S: Final = 60.0
 
@@ -152,15 +149,6 @@ def lists_files(artifact: Artifact) -> bool:
     """Return True if an artifact has a manifest with at least one file."""
     manifest = artifact.custom.get(MANIFEST)
     return isinstance(manifest, dict) and bool(manifest.get("files") or manifest.get("external"))
-
-
-def file_set(artifact: Artifact, storage_options: Mapping[str, Any] | None) -> FileSet:
-    """Return access to an artifact's files through the default cache."""
-    from synod.datasets.content.cache import Cache
-    from synod.datasets.content.reading.fileset import FileSet
-
-    uri, label = artifact.uri, artifact.name or artifact.label
-    return FileSet(uri, artifact.digest, artifact.custom, label=label, cache=Cache(), storage_options=storage_options)
 
 
 def has_brought(artifact: Artifact, path: FilePath) -> bool:

@@ -17,7 +17,7 @@ def team(protected):
     """A team whose model ``net`` and data set ``table``, which is published in place, have the alias ``live``."""
     directory = protected.directory({"rows.csv": b"x\n1\n"})
     md = protected.writer.md
-    md.alias("table@live", md.publish(md.draft("dataset", "table", data=directory)))
+    md.alias("table@live", md.publish(md.draft("dataset", "table", data=directory, copy=False)))
     md.alias("net@live", 2)
     return protected
 

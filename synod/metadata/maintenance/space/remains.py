@@ -8,7 +8,7 @@ from typing import Any, Final
 from synod.metadata.maintenance.space.reports import Deletion
 from synod.metadata.model import Artifact
 from synod.metadata.model.redaction import redact_urls
-from synod.metadata.objects.file_registry import file_set, lists_files, path_of
+from synod.metadata.objects.file_registry import lists_files, path_of
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import to_location
 
@@ -26,6 +26,7 @@ def erase_from_cache(purged: Sequence[Artifact], storage_options: Mapping[str, A
     from synod.datasets.content.cache import default_cache_directory
     from synod.datasets.content.cache_erasure import erase_cached
     from synod.filestore.errors import ContentError
+    from synod.metadata.assets.stored_files import file_set
 
     if not default_cache_directory().is_dir():
         return

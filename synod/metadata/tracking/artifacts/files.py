@@ -14,7 +14,7 @@ import msgspec
 
 from synod.metadata.model import PURGED, Artifact
 from synod.metadata.model.errors import InvalidValue
-from synod.metadata.objects.file_registry import file_set, path_of
+from synod.metadata.objects.file_registry import path_of
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.storage.artifact_root import RootAccess
@@ -156,6 +156,7 @@ def fetch_files(
     from synod.datasets.content import NoData, download
     from synod.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
     from synod.datasets.content.reading.other_versions import OtherVersion
+    from synod.metadata.assets.stored_files import file_set
 
     sources = None
     if isinstance(found, Artifact):
