@@ -126,7 +126,7 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     columns = _profile_columns(first, body)
     typed = [(cell, values) for cell, values, kind in columns if classify_cell(cell) and (kind or not values)]
     cells = [cell for cell, _ in typed]
-    if typed and all(_YEAR.fullmatch(cell) and not _holds_years(values) for cell, values in typed):
+    if typed and all(_is_year_above_amounts(cell, values) for cell, values in typed):
         if len(cells) > 1 and cells in (sorted(set(cells)), sorted(set(cells), reverse=True)):
             return True  # one column per year
         header = True
@@ -156,9 +156,9 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     return header
 
 
-def _holds_years(values: Sequence[str]) -> bool:
-    """Return True if every value looks like a year. A column of amounts may have some that do."""
-    return bool(values) and all(map(_YEAR.fullmatch, values))
+def _is_year_above_amounts(cell: str, values: Sequence[str]) -> bool:
+    """Return True for a year above values that are not all years. Some amounts may look like one."""
+    return bool(_YEAR.fullmatch(cell)) and not (values and all(map(_YEAR.fullmatch, values)))
 
 
 def _are_column_years(cells: Sequence[str]) -> bool:

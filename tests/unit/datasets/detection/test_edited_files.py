@@ -209,7 +209,7 @@ def test_one_respelling_does_not_show_that_a_program_saved_the_file():
 
 
 def test_a_constraint_that_held_only_on_a_sample_does_not_pass_the_gate(monkeypatch):
-    monkeypatch.setattr("synod.datasets.detection.violations.PAIRS_MAX", 1)
+    monkeypatch.setattr("synod.datasets.detection.checker.PAIRS_MAX", 1)
     Path("t.csv").write_text("a,b\n1,4\n2,3\n")
     Path("rule").write_text("t1&t2&GT(t1.a,t2.a)&LT(t1.b,t2.b)")
     result = CliRunner().invoke(main, "data check t.csv --constraints rule --fail-on-violation")
