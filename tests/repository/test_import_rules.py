@@ -141,10 +141,12 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.files.unfinished",
         "replica.access.teams",
         "synod.datasets.interfaces",  # only names and protocols
+        "synod.datasets.checks.results",  # only records
     )
     for path in sorted((ROOT / "synod/metadata").rglob("*.py")):
         # These publish or open data sets; the port of the local store names the client's frames.
         with_data = [
+            "api/checks.py",
             "api/logged_run.py",
             "assets/contents.py",
             "assets/pinned_files.py",
@@ -163,6 +165,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
             "uploads/manifests.py",
         ]
         door = ("synod.datasets.content",) if any(map(path.match, with_data)) else ()
+        door += ("synod.datasets.checks",) if path.match("api/checks.py") else ()
         door += ("synod.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}

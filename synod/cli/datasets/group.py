@@ -165,16 +165,7 @@ def check(
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
-    if not (sql or constraints):
-        reject_options("needs --sql FILE or --constraints FILE", "fail_on_violation")
-    if not sql:
-        reject_options("needs --sql FILE", "violations")
-    if not labels:
-        reject_options("needs --labels", "other_version")
-    if dataset and not record:
-        raise click.UsageError("--dataset publishes the findings, so it cannot be used with --no-record")
-    if record and not (dataset or _is_version(table)):
-        reject_options("needs NAME@VERSION as TABLE, or --dataset", "record")
+    _refuse_ineffective_flags(table, dataset, record=record)
     if sql or constraints_only:
         _refuse_detector_flags(has_sql=bool(sql))
         gate = _Rules(sql, constraints, violations, sql_checks.ROWS_SHOWN if limit is None else limit)
@@ -238,6 +229,20 @@ class _Rules(NamedTuple):
     constraints: tuple[Path, ...]
     output: Path | None
     limit: int
+
+
+def _refuse_ineffective_flags(table: str, dataset: str | None, *, record: bool) -> None:
+    given = click.get_current_context().params
+    if not (given["sql"] or given["constraints"]):
+        reject_options("needs --sql FILE or --constraints FILE", "fail_on_violation")
+    if not given["sql"]:
+        reject_options("needs --sql FILE", "violations")
+    if not given["labels"]:
+        reject_options("needs --labels", "other_version")
+    if dataset and not record:
+        raise click.UsageError("--dataset publishes the findings, so it cannot be used with --no-record")
+    if record and not (dataset or _is_version(table)):
+        reject_options("needs NAME@VERSION as TABLE, or --dataset", "record")
 
 
 def _refuse_detector_flags(*, has_sql: bool) -> None:
