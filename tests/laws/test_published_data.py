@@ -38,15 +38,10 @@ STEPS = st.one_of(
 
 
 @contextlib.contextmanager
-def machine(top, data_folder=""):
+def machine(top, data_location=""):
     """Yield an empty store whose files are all below ``top``."""
-    places = {
-        "HOME": top,
-        "ARTIFACTS": top / "root",
-        "DATA_CACHE": top / "cache",
-        "DATA_FOLDER": data_folder or top / "data",
-    }
-    variables = {f"SYNOD_{name}": str(place) for name, place in places.items()}
+    variables = {"SYNOD_HOME": str(top), "SYNOD_ARTIFACTS": f"{top}/root", "SYNOD_DATA_CACHE": f"{top}/cache"}
+    variables["SYNOD_DATA_FOLDER"] = data_location or f"{top}/data"
     with mock.patch.dict(os.environ, variables), synod.connect("memory:") as store:
         yield synod.Metadata(store)
         assert store.call(check).faults == []

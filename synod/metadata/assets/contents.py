@@ -141,20 +141,16 @@ class ContentStore:
 
         parts = [id_of(each) for each in of]
         path = os.fspath(data) if isinstance(data, str | os.PathLike) else None
-        if add and (path is None or copy is False or uri):
-            raise InvalidValue("add=True (--add) copies a file or directory, so it takes no frame, uri or copy=False")
         inherit = True if add and inherit is None else inherit
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
-        if managed := not uri and (path is None or await self._is_copied(path, copy, add=add)):
+        if managed := await self._is_copied(path, uri, copy, add=add):
             top, storage_options = await self._data_location(storage_options)
             uri = f"{top}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         needs_latest = inherit is not False or (managed and path is not None)
         asset, latest = await self._latest(kind, name, revision) if needs_latest else (None, None)
-        if add and (latest is None or not lists_files(latest)):
-            raise InvalidValue(f"{name!r} has no version with files to add to: publish it without add=True (--add)")
-        last = _last_version(latest, uri, storage_options, add=add) if managed else None
+        last = _last_version(name, latest, uri, storage_options, add=add) if managed else None
         previous = Predecessor(None if inherit is False else latest, storage_options, is_frame=path is None)
         own_options = options
         if inherit:
@@ -180,10 +176,14 @@ class ContentStore:
             kind, name, parts, register=managed, publish=publish, extends=asset if add else None, **fields
         )
 
-    async def _is_copied(self, path: str, copy: bool | None, *, add: bool) -> bool:
-        """Return True if the version gets a copy of the files at a path or URI. Raises `InvalidValue`."""
+    async def _is_copied(self, path: str | None, uri: str, copy: bool | None, *, add: bool) -> bool:
+        """Return True if the store keeps the data at a path or URI, or a frame for None. Raises `InvalidValue`."""
         from synod.filestore.sources import LOCATION_VARIABLE, default_location, local_path
 
+        if add and (path is None or copy is False or uri):
+            raise InvalidValue("add=True (--add) copies a file or directory, so it takes no frame, uri or copy=False")
+        if uri or path is None:
+            return not uri
         if copy is False:
             as_uri(path)
         if copy is not None:
@@ -289,13 +289,15 @@ def _require_no_data_arguments(*, copy: bool | None, add: bool, inherit: bool | 
 
 
 def _last_version(
-    latest: Artifact | None, upload: str, storage_options: Mapping[str, Any] | None, *, add: bool
+    name: str, latest: Artifact | None, upload: str, storage_options: Mapping[str, Any] | None, *, add: bool
 ) -> LastVersion | None:
     """Return the files that the version in a new upload directory may reuse, or extend."""
     from synod.datasets.content.publishing.version_files import LastVersion
     from synod.metadata.assets.stored_files import file_set
 
     if latest is None or not lists_files(latest):
+        if add:
+            raise InvalidValue(f"{name!r} has no version with files to add to: publish it without add=True (--add)")
         return None
     # Any writer can set a version's URI, so only this store's own uploads in the same root count as copies.
     old, new = parse_path(latest.uri), parse_path(upload)

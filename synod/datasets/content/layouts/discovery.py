@@ -91,7 +91,7 @@ class Selection:
     names: list[str]
     splits: Splits = field(default_factory=dict)
     classes: dict[str, str] = field(default_factory=dict)
-    outvoted: list[str] = field(default_factory=list)
+    other_formats: list[str] = field(default_factory=list)
     """The files that are left out only because most have another format."""
 
 
@@ -150,7 +150,7 @@ def describe(
 
 def _require_all_rows(selection: Selection, openers: Mapping[str, Any]) -> None:
     """Raise `NotATable` if a file was left out for its format, and may hold rows of the table."""
-    if tables := [name for name in selection.outvoted if _holds_rows(TableFile(name, openers[name]))]:
+    if tables := [name for name in selection.other_formats if _holds_rows(TableFile(name, openers[name]))]:
         raise NotATable(
             f"most files are {selection.format}, and their table would lack the rows of {abbreviate(tables, 3)}: "
             f"convert those, or set format to {selection.format} (--format) to leave them out"
@@ -443,8 +443,8 @@ def _select_format(
         if tabular and 2 * count == len(names):
             warnings.add("", "these are files without a table, because their formats differ: set format to choose one")
         return None
-    outvoted = [name for name, kind in zip(names, formats, strict=True) if kind != found]
-    for name in outvoted:
+    other_formats = [name for name, kind in zip(names, formats, strict=True) if kind != found]
+    for name in other_formats:
         warnings.add(name, f"not {found}, and left out of the table: set format to confirm or change that")
     chosen = [name for name, kind in zip(names, formats, strict=True) if kind == found]
-    return Selection(found, chosen, outvoted=outvoted)
+    return Selection(found, chosen, other_formats=other_formats)
