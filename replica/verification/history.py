@@ -31,7 +31,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from itertools import count
 from operator import itemgetter
 from os import PathLike
 from pathlib import Path
@@ -204,11 +203,16 @@ class History(msgspec.Struct, frozen=True):
         return sum(operation.stale and operation.outcome == "ok" for operation in self.operations)
 
     @classmethod
-    def of_events(cls, header: Header, events: Iterable[AnyEvent], lines: Iterable[int] | None = None) -> History:
-        """Pair invocations with outcomes. The events stand on ``lines``, or after the header. Raises `HistoryError`."""
+    def of_events(cls, header: Header, events: Iterable[AnyEvent], *, first_line: int = 2) -> History:
+        """Pair invocations with their outcomes. Raises `HistoryError`."""
+        return cls.of_lines(header, enumerate(events, first_line))
+
+    @classmethod
+    def of_lines(cls, header: Header, lines: Iterable[tuple[int, AnyEvent]]) -> History:
+        """Like `of_events`, for events with their line numbers."""
         operations: dict[int, Operation] = {}
         faults = list(header.faults)
-        for line, event in zip(lines or count(2), events, strict=False):
+        for line, event in lines:
             match event:
                 case Invoke():
                     if event.id in operations:

@@ -98,7 +98,7 @@ def _to_history(events: Iterable[_Event], initial: Value) -> History:
         raise HistoryError(1, "the history has no operation of a client")
     if initial is not None:
         numbered[:0] = _initial_writes(first_lines, initial)
-    return History.of_events(Header(model="cas-register"), (each for _, each in numbered), (n for n, _ in numbered))
+    return History.of_lines(Header(model="cas-register"), numbered)
 
 
 def _initial_writes(keys: Iterable[str | None], value: Value) -> Iterator[tuple[int, AnyEvent]]:

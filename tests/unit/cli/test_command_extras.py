@@ -39,6 +39,7 @@ FEATURES = {
     "synod.cli.datasets.sql_checks:": ("data", "check-data"),
     "synod.console.auth.identity_provider:": ("oidc", "single-sign-on"),
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
+    "replica.verification.jepsen:": ("jepsen", "check-a-history"),
     "replica.system.dask_pool:DaskPool": ("dask", "many-hosts"),
     "synod.datasets.content.data:Data": ("data", "datasets"),
     "synod.filestore.file_store:_put": ("data", "datasets"),
