@@ -153,6 +153,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
             "assets/stored_files.py",
             "maintenance/file_check.py",
             "maintenance/relocation.py",
+            "maintenance/space/remains.py",
             "maintenance/teams/files.py",
             "storage/artifact_root.py",
             "storage/file_storage.py",
