@@ -89,10 +89,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         ]:
             yield f"These may be faster than the recommendation, and --measure would tell: {'; '.join(unconfirmed)}."
         topology = self.scenario.topology
-        if any(
-            link.loss or link.jitter_ms or link.bandwidth_mbit_s for link in (topology.link, *topology.links.values())
-        ):
-            yield "Predictions ignore the topology's jitter, loss and bandwidth."
+        if any(link.loss or link.jitter_ms for link in (topology.link, *topology.links.values())):
+            yield "Predictions ignore the topology's jitter and loss."
         if self.scenario.purpose == "etcd":
             yield "Predictions assume that etcd clients use their nearest replica. Runs use the native client."
 

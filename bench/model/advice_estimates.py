@@ -15,7 +15,7 @@ from deploy.emulation.topology import Topology, load_topology
 
 from . import quorum_latency
 from .advice import Advice, extrapolations
-from .errors import ModelError
+from .errors import ModelError, check_topology
 from .message_costs import STUDY_FIGURES, MessageCosts
 from .network_latency import NetworkTime, network_ms
 from .rounds import PROTOCOLS, capacity, round_of, service_ms
@@ -87,6 +87,7 @@ class _Estimator:
         if name and not requirements.topology:
             self._assume("the round trips are those between five cloud regions (--topology)")
         self._topology: Topology | None = None if name is None else load_topology(name)
+        check_topology(self._topology)
         if name is None and (requirements.leader is not None or requirements.local is not None):
             self._assume("all replicas are on one LAN, so --leader and --local have no effect (--wan, --topology)")
         self._regions = 1 if self._topology is None else len(self._topology.replica_regions)

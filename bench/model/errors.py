@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from deploy.emulation.topology import Topology
+
 
 class ModelError(ValueError):
     """A model parameter is invalid. The message starts with the field's name."""
@@ -14,6 +19,15 @@ class Saturated(ModelError):
         super().__init__(f"rate: {rate:,.0f} operations/s exceeds the capacity: saturated at {capacity:,.0f}/s")
         self.rate = rate
         self.capacity = capacity
+
+
+def check_topology(topology: Topology | None) -> None:
+    """Raise `ModelError` if a link has a bandwidth, which the model lacks and which can decide every figure."""
+    if topology is not None and topology.limits_bandwidth:
+        raise ModelError(
+            "topology: the model cannot predict links with a limited bandwidth. Measure them with `synod bench run "
+            "--target simulated`, or remove bandwidth_mbit_s if your load stays far below it"
+        )
 
 
 def share(name: str, value: float) -> float:

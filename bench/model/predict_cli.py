@@ -12,7 +12,7 @@ import msgspec
 from bench.output import print_json, print_table
 from synod.cli.arguments import OutputPath, reject_options
 
-from .errors import ModelError, Saturated
+from .errors import ModelError, Saturated, check_topology
 
 if TYPE_CHECKING:
     from .calibration import Calibration
@@ -137,9 +137,9 @@ def _warn_of_ignored_links(name: str | None) -> None:
     topology = load_topology(name)
     regions = topology.regions.names
     links = [topology.link_between(one, other) for one in regions for other in regions]
-    fields = {"jitter": "jitter_ms", "loss": "loss", "bandwidth": "rate_bytes_s"}
+    fields = {"jitter": "jitter_ms", "loss": "loss"}
     if ignored := [title for title, field in fields.items() if any(getattr(link, field) for link in links)]:
-        listed = " and ".join(filter(None, (", ".join(ignored[:-1]), ignored[-1])))
+        listed = " and ".join(ignored)
         click.echo(
             f"warning: the model ignores the topology's {listed}, so a run may be slower than predicted. "
             "To include the links' effects, use `synod bench run --target simulated`.",
@@ -167,6 +167,7 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
     from .rounds import round_of
 
     topology = None if case.topology is None else load_topology(case.topology)
+    check_topology(topology)
     zones = 3 if topology is None else len(topology.replica_regions)
     result = round_of(
         case.protocol,

@@ -3,7 +3,7 @@
 Each formula follows the messages on a request's critical path, and routes it as Synod's client does. Quorums come from
 the protocol's own quorum system. Replicas are not saturated, but a request may wait for *other* requests that are
 ordered before it; those arrive as Poisson processes (`mean_completion_ms`, and `contention` for Mencius and EPaxos).
-Jitter, loss and bandwidth are ignored.
+Jitter and loss are ignored.
 
 A protocol without a formula of its own, such as a plug-in, gets the one that its capabilities suggest.
 """
@@ -29,6 +29,7 @@ from replica.consensus.membership import quorums_of
 from replica.consensus.mencius.protocol import WAITERS_MAX
 
 from .contention import EPaxosPaths, Times, epaxos_ms, mencius_ms
+from .errors import check_topology
 from .rounds import fast_quorum
 
 MODELLED: Final = frozenset(
@@ -126,6 +127,7 @@ class LatencyModel:
 
         The replicas in the region ``lost`` are down, and so are those with an id in ``down``.
         """
+        check_topology(topology)
         self._name = spec.name
         options = parse_options(spec, configuration.options)
         self._capabilities = spec.offers(options)

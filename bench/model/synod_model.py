@@ -54,7 +54,7 @@ from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import find_protocol
 
 from . import errors, network_latency
-from .errors import ModelError, Saturated, positive
+from .errors import ModelError, Saturated, check_topology, positive
 from .request_latency import MODELLED, LatencyModel, Overheads, Traffic, configuration_of
 from .rounds import PROTOCOLS, round_of
 
@@ -94,6 +94,9 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     value_bytes: int = 128
     clients: Mapping[str, float] = {}
     """Each region's share of the clients; equal shares if empty."""
+
+    def __post_init__(self) -> None:
+        check_topology(self.topology)
 
 
 class RegionLatency(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -32,6 +32,7 @@ from bench.report.standings import Entry, Standings, rank_points
 from bench.report.target_names import SIMULATED, explain_symbols
 from bench.report.views import BACKGROUND_CORES_MIN, LOAD_AXES, ExperimentView, PointView
 from bench.results import Manifest, Scalar
+from bench.results.recovery import SLOWDOWNS
 from replica.text.plurals import counted
 
 TITLE_TARGETS_MAX: Final = 5
@@ -112,6 +113,9 @@ def describe_symbols(views: Sequence[ExperimentView]) -> str:
 
 def metric_of(view: ExperimentView) -> Metric:
     """Return what decides an experiment. A sweep of the load is decided at both its ends."""
+    # A slowdown may stay below the threshold of a delayed operation. The mean latency sees it, and an outage too.
+    if any(fault.kind in SLOWDOWNS for run in view.runs for fault in run.faults):
+        return MEAN_LATENCY
     if has_impacts(view):
         return AFFECTED_SHARE
     if any(run.faults and run.faults != run.late_faults for run in view.runs if run.usable):
@@ -205,6 +209,8 @@ def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
     """Compare latency at the lightest load. Then compare each target's highest throughput, if that means anything."""
     lightest, heaviest = view.values[0], view.values[-1]
     clauses = [(_scope(view, lightest), rank_points(_points_at(view, lightest), MEAN_LATENCY))]
+    if bound_ms := view.points[0].p99_bound_ms:
+        return [*clauses, (f"with a 99th percentile of at most {bound_ms:g} ms, ", rank_peaks(view))]
     if "throughput" not in view.compared_by:
         return [*clauses, (_scope(view, heaviest), rank_points(_points_at(view, heaviest), MEAN_LATENCY))]
     if any(point.offered for point in view.points):
@@ -231,9 +237,11 @@ def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standin
         list(values)
         for _, values in groupby(by_value, key=lambda value: {entry.point.label for entry in by_value[value].leaders})
     ]
-    if len(view.labels) == 1 or len(stretches) > CLAUSES_MAX:
+    if len(view.labels) == 1:
+        return [(_scope(view, value), by_value[value]) for value in _best_and_worst(by_value)]
+    if len(stretches) > CLAUSES_MAX:
         first, last = view.values[0], view.values[-1]
-        lead_in = "the lead changes several times; " if len(view.labels) > 1 else ""
+        lead_in = "the lead changes several times; "
         return [(lead_in + _scope(view, first), by_value[first]), (_scope(view, last), by_value[last])]
     clauses = []
     for *earlier, value in stretches:
@@ -246,6 +254,17 @@ def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standin
             scope = f"{scope.removesuffix(', ')} ({remark}), "
         clauses.append((scope, by_value[value]))
     return clauses
+
+
+def _best_and_worst(by_value: Mapping[Scalar, Standings]) -> list[Scalar]:
+    """Return the values of the axis at which a single target did best and worst, in the order of the axis."""
+    values = list(by_value)
+    ranked = [value for value in values if by_value[value].entries]
+    # Where some values are ranked by latency and others by throughput, no figure is the best.
+    if len(ranked) < 2 or len({by_value[value].metric for value in ranked}) > 1:
+        return [values[0], values[-1]]
+    ranked.sort(key=lambda value: by_value[value].entries[0].value)
+    return [value for value in values if value in {ranked[0], ranked[-1]}]
 
 
 class _Wording:

@@ -1,7 +1,8 @@
 """Ranks the targets of a sweep of the load by their highest throughput.
 
 Beyond the knee, an open loop's throughput can collapse. So a sweep of rates only brackets a target's peak: it lies
-between the most that the target served and the next rate that overloaded it.
+between the most that the target served and the next rate that overloaded it, or that broke the search's bound
+on latency.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ def peak_limit(view: ExperimentView, peak: PointView) -> float:
     """Return an upper bound on the peak of the target whose best point is ``peak``; infinity if there is none."""
     # A generator that could not offer one rate cannot offer a higher one either.
     offered = takewhile(lambda point: not (point.harness_limited and point.falls_behind), view.of(peak.label))
-    rates = [point.offered for point in offered if point.is_overloaded]
+    rates = [point.offered for point in offered if point.is_overloaded or point.breaks_bound]
     return min((rate for rate in rates if rate > mean_of(peak, THROUGHPUT)), default=math.inf)
 
 
@@ -41,7 +42,10 @@ def rank_peaks(view: ExperimentView) -> Standings:
 
     # A violation at any load disqualifies the target, and not only that point.
     peaks = [
-        max(view.of(label), key=lambda point: (point.mark == "violation", mean_of(point, THROUGHPUT)))
+        max(
+            view.of(label),
+            key=lambda point: (point.mark == "violation", not point.breaks_bound, mean_of(point, THROUGHPUT)),
+        )
         for label in view.labels
     ]
     return rank_points(peaks, THROUGHPUT, qualify=within_brackets)

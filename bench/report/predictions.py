@@ -148,6 +148,8 @@ def _deployment(run: RunResult) -> Deployment | None:
         topology = _topology(run)
     except TopologyError:
         return None  # its file is gone, or has changed
+    if topology is not None and topology.limits_bandwidth:
+        return None
     options = run.deployment.options
     conflict = 0.0
     if isinstance(table := run.workload.get("conflict"), dict):

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from bench.report.formatting import percent_text
-from bench.report.significance import MEAN_LATENCY, Contrast, Doubt, Metric, contrast, mean_of
+from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Contrast, Doubt, Metric, contrast, mean_of
 from bench.report.views import PointView, leader_mismatch
 from bench.results import Estimate, Scalar
 
@@ -112,6 +112,8 @@ def find_disqualification(point: PointView, metric: Metric) -> str:
         return "it violated consistency"
     if any(fault.error for run in point.usable for fault in run.faults):
         return "a fault failed"
+    if metric == THROUGHPUT and point.breaks_bound:
+        return "it broke the bound on latency at every load"
     return _missing_load(point) if metric == MEAN_LATENCY else ""
 
 
@@ -132,7 +134,7 @@ def _conditions(point: PointView) -> dict[str, object]:
     return {
         "simulated" if deployment.simulated else "not simulated": None,
         "other durability": deployment.durability,
-        "other read consistency": deployment.consistency,
+        "other read consistency": deployment.consistency == "stale",  # every other read mode is linearizable
         "another number of replicas": deployment.replicas,
         "another network": deployment.topology,
         "not checked for consistency" if point.mark == "not applicable" else "checked for consistency": None,

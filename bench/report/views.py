@@ -363,6 +363,16 @@ class PointView(msgspec.Struct, kw_only=True):
         return self.falls_behind and not self._has_shortfall(excused=sum(map(_failures_not_shed, self.usable)))
 
     @property
+    def p99_bound_ms(self) -> float:
+        """The bound of its search for saturation on the 99th percentile; 0 without one."""
+        return float((self.runs[0].load.get("saturation") or {}).get("p99_ms", 0.0))
+
+    @property
+    def breaks_bound(self) -> bool:
+        """True if any repetition exceeded `p99_bound_ms`."""
+        return any(0 < self.p99_bound_ms < run.summary.p99_ms for run in self.usable)
+
+    @property
     def is_overloaded(self) -> bool:
         """True if the target fell behind, and neither errors, a fault nor the load generator can be the cause."""
         has_faults = any(run.faults for run in self.usable)
@@ -721,6 +731,8 @@ _AXES: Final = {
 
 def axis_title(axis: str) -> str:
     """Return the display label of a sweep axis, with its unit."""
+    if "options." in axis:  # a protocol's option may share its name with a setting that means something else
+        return f"option {axis.rpartition('.')[2]}"
     return _AXES.get(axis.rpartition(".")[2], axis.replace("_", " "))
 
 

@@ -286,7 +286,7 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """The regions whose replicas it all took down or cut off; None if not recorded, as up to 0.9.0."""
     recovered_s: float | None = None
     """When the cluster could commit again, by its replicas' status. It is None if the cluster had no single outage that
-    ended within the run, or if that was not observed, as up to 0.10.0.
+    began with the fault and ended within the run, or if that was not observed, as up to 0.10.0.
     """
     elected: bool = False
     """True if that was when a new leader began to accept commands, and False if it was when the log advanced again."""

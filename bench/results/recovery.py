@@ -16,7 +16,8 @@ from typing import Final
 from bench.results.records import STALL_MARGIN_MS, FaultEvent
 from replica.consensus.interface import Capabilities
 
-_SLOWDOWNS: Final = frozenset({"slow", "slow-disk", "flaky"})
+SLOWDOWNS: Final = frozenset({"slow", "slow-disk", "flaky"})
+"""The kinds of fault under which a replica goes on working."""
 
 
 def recovers_by_election(capabilities: Capabilities) -> bool:
@@ -58,8 +59,12 @@ class CommitLog:
             later_s = [self._handover_s(fault, other) for other in injected if other.at_s > fault.at_s]
             until_s = min([inf if fault.until_s is None else fault.until_s, *later_s])
             elected_s = self._find_election(fault.at_s, self._next_commit_s(until_s))
-            fault.elected = elected_s is not None
-            fault.recovered_s = elected_s if fault.elected else self._find_end_of_stall(fault.at_s, until_s)
+            recovered_s = self._find_end_of_stall(fault.at_s, until_s) if elected_s is None else elected_s
+            # The time from the fault counts as an outage only if nothing but what was in flight committed in it.
+            margin_s = STALL_MARGIN_MS / 1e3
+            if recovered_s is not None and self._next_commit_s(fault.at_s + margin_s) < recovered_s - margin_s:
+                recovered_s = None
+            fault.recovered_s, fault.elected = recovered_s, recovered_s is not None and elected_s is not None
 
     def _handover_s(self, fault: FaultEvent, later: FaultEvent) -> float:
         """Return the time from which an outage belongs to ``later``: the last commit before it, or its injection."""
@@ -71,7 +76,7 @@ class CommitLog:
 
     def _severity(self, fault: FaultEvent) -> int:
         """Rank a fault by how likely it is to cause an outage: a slowdown, any other, and one of the leader."""
-        if fault.kind in _SLOWDOWNS:
+        if fault.kind in SLOWDOWNS:
             return 0
         leader = next((replica for at_s, replica in reversed(self._leaders) if at_s <= fault.at_s), None)
         return 2 if fault.replica == leader else 1

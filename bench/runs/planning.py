@@ -306,7 +306,7 @@ def _values(experiment: Experiment) -> list[Scalar]:
         validate_load(experiment.load)
         count = int(math.log(steps.last / steps.first, steps.factor) + 1e-9) + 1
         result = [steps.first * steps.factor**step for step in range(count)]
-        return [round(value) for value in result] if experiment.load.loop == "closed" else list(result)
+        return [round(value) if experiment.load.loop == "closed" else float(f"{value:.12g}") for value in result]
     return [""]
 
 

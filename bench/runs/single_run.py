@@ -141,8 +141,7 @@ def _record_link_warnings(plan: Plan, run: RunResult, shaper: Shaper | None) -> 
     if run.network is None or not plan.shape.topology:
         return
     topology = load_topology(plan.shape.topology)
-    is_limited = any(link.bandwidth_mbit_s for link in (topology.link, *topology.links.values()))
-    run.network.drops_packets = topology.lossy or is_limited
+    run.network.drops_packets = topology.lossy or topology.limits_bandwidth
     if run.network.shaper in {"transport", "simulated"} and topology.lossy:
         run.network.message_loss = MESSAGE_LOSS
     if shaper is not None:

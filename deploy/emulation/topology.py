@@ -109,6 +109,11 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """True if a link between the regions of replicas has loss."""
         return any(self.link_between(one, other).loss for one in self.replica_regions for other in self.replica_regions)
 
+    @property
+    def limits_bandwidth(self) -> bool:
+        """True if any link has a bandwidth."""
+        return any(link.bandwidth_mbit_s for link in (self.link, *self.links.values()))
+
     def link_between(self, one: str, other: str) -> OneWayLink:
         """Return the link from one region to another, or within one."""
         link = self.links.get(f"{one}.{other}") or self.links.get(f"{other}.{one}")

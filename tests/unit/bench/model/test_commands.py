@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 
 from bench.model.calibration_files import store
 from bench.model.cli import advise, model
+from synod.cli import main
 
 from .comparison_support import a_run, write_results
 from .synod_model_support import MACHINE
@@ -39,7 +40,6 @@ def test_predict_prints_a_table_or_json(calibrated):
     ("links", "ignored"),
     [
         ("", ""),
-        ("[link]\nbandwidth_mbit_s = 8", "bandwidth"),
         ('[links."a.b"]\nloss = 0.1\njitter_ms = 1', "jitter and loss"),
         ('[link]\nloss = 0.1\n[links."a.b"]\njitter_ms = 0.01', "jitter"),
     ],
@@ -52,6 +52,21 @@ def test_predict_names_the_link_properties_that_it_ignores(calibrated, tmp_path,
     assert result.exit_code == 0, result.output
     assert f"ignores the topology's {ignored}," in result.stderr if ignored else not result.stderr
     assert "ignores" not in result.stdout
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "model predict --protocol multipaxos --study",
+        "model predict --protocol multipaxos --calibration {}",
+        "advise --for metadata",
+        "advise --consensus --wan --no-locality --write-heavy",
+    ],
+)
+def test_every_prediction_refuses_links_with_a_bandwidth(calibrated, command):
+    result = run(main, *command.format(calibrated).split(), "--topology", "edge")
+    assert result.exit_code
+    assert "cannot predict links with a limited bandwidth" in result.output
 
 
 def test_the_breakdown_names_the_region_whose_latency_it_explains(calibrated):

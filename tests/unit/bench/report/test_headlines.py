@@ -4,6 +4,7 @@ import html
 import io
 import re
 import shlex
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -14,12 +15,16 @@ from bench.cli import bench
 from bench.load.measurements import LatencyCollector, Window
 from bench.report import experiments_of, print_tables, write_report
 from bench.report.brief import print_brief
+from bench.report.formatting import number
 from bench.report.headlines import headline, report_title
 from bench.report.plot_selection import palette_of
 from bench.report.table_export import rows_of
 from bench.report.target_names import display_name
 from bench.results import FaultEvent, RunVerdict, Summary, read_results
+from bench.results.recovery import CommitLog
 from bench.runs.fault_impact import measure_impacts
+from bench.runs.runner import Settings, run_suite
+from bench.suites.config import parse_suite
 from bench.suites.faults import parse_faults
 from tests.unit.bench.result_fixtures import conflict, failed, resources, run_result, wide, write_results
 
@@ -483,3 +488,69 @@ def test_a_region_is_lost_only_with_all_its_replicas(text, replicas, lost):
 def test_a_label_that_has_equals_signs_gets_no_further_ones():
     deployment = run_result("x", "fpaxos, q1 = 4, q2 = 2").deployment
     assert display_name(replace(deployment, options={"q1": 4, "q2": 2})) == "fpaxos (q1=4, q2=2)"
+
+
+async def simulate(tmp_path, targets, repetitions=1, **experiment):
+    """Return the view of one experiment in virtual time. A target is a protocol, or its settings."""
+    entries = [{"target": "simulated"} | ({"protocol": each} if isinstance(each, str) else each) for each in targets]
+    experiment = {"name": "x", "workload": "writes", "changes": {"keys": 500}} | experiment
+    suite = parse_suite({"name": "x", "repetitions": repetitions, "targets": entries, "experiments": [experiment]})
+    progress = SimpleNamespace(**dict.fromkeys(("planned", "started", "ended", "message"), lambda *_: None))
+    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), progress)
+    [view] = experiments_of(read_results(tmp_path / "results"))
+    return view
+
+
+@pytest.mark.parametrize("delay_ms", [20, 200, 2000])
+async def test_under_a_slowdown_of_any_size_the_faster_target_leads(tmp_path, delay_ms):
+    fault = {"at_s": 1.0, "kind": "slow", "replica": "leader", "delay_ms": delay_ms, "for_s": 3.0}
+    load = {"loop": "open", "rate": 30, "seconds": 4.0, "warm_up_s": 0.5}
+    view = await simulate(
+        tmp_path, ["multipaxos", "epaxos"], 3, cluster={"topology": "wan3"}, load=load, faults=[fault]
+    )
+    faster, slower = sorted(view.points, key=lambda point: sum(run.summary.mean_ms for run in point.runs))
+    sentence = headline(view)
+    assert "mean latency" in sentence
+    assert sentence.index(faster.deployment.protocol) < sentence.index(slower.deployment.protocol)
+
+
+async def test_linearizable_read_modes_are_ranked_together_and_stale_reads_apart(tmp_path):
+    modes = ("log", "read-index", "stale")
+    targets = [{"protocol": "raft", "label": mode, "cluster": {"consistency": mode}} for mode in modes]
+    load = {"loop": "open", "rate": 30, "seconds": 1.0}
+    view = await simulate(tmp_path, targets, workload="ycsb-b", cluster={"topology": "wan3"}, load=load)
+    assert re.fullmatch(r"[^(]*read-index.*log.*Not ranked: stale[^;]*", headline(view))
+
+
+async def test_a_search_for_saturation_quotes_no_load_that_broke_its_bound(tmp_path):
+    saturation = {"first": 500, "factor": 1.4, "last": 5000, "p99_ms": 100.0}
+    load = {"loop": "open", "seconds": 0.5, "warm_up_s": 0.2, "regions": 1, "saturation": saturation}
+    cluster = {"topology": "wan3", "batch_max": 1, "options": {"batch_max": 4, "window_slots": 3}}
+    view = await simulate(tmp_path, ["multipaxos"], cluster=cluster, load=load)
+    *_, within, beyond = view.points
+    assert view.values[:3] == [500, 700, 980]
+    assert within.runs[0].summary.p99_ms <= 100 < beyond.runs[0].summary.p99_ms
+    served = number(within.runs[0].summary.throughput)
+    assert f"with a 99th percentile of at most 100 ms, multipaxos had {served}–" in headline(view)
+
+
+async def test_a_sweep_of_an_option_names_it_and_quotes_its_best_and_worst_value(tmp_path):
+    sweep = {"axis": "cluster.options.batch_max", "values": [2, 12, 1, 3]}
+    cluster = {"topology": "wan3", "batch_max": 1, "options": {"window_slots": 1}}
+    load = {"in_flight": 12, "seconds": 0.5, "regions": 1}
+    view = await simulate(tmp_path, ["multipaxos"], sweep=sweep, cluster=cluster, load=load)
+    by_speed = sorted(view.points, key=lambda point: point.runs[0].summary.throughput)
+    quoted = re.findall(r"[Aa]t option batch_max = (\d+)", headline(view))
+    assert sorted(map(int, quoted)) == sorted([by_speed[0].value, by_speed[-1].value])
+
+
+def test_an_election_after_the_cluster_went_on_committing_is_no_recovery_from_the_fault():
+    def recovery_s(stalled_from_s):
+        log, fault = CommitLog(by_election=True), FaultEvent(at_s=2.0, kind="partition", until_s=6.0)
+        for tick in range(80):
+            position = tick if tick >= 65 else min(tick, round(10 * stalled_from_s))
+            log.observe(tick / 10, 1, leads=True, term="2" if tick >= 65 else "1", position=position)
+        log.annotate([fault])
+        return fault.recovered_s
+
+    assert (recovery_s(2.1), recovery_s(5.9)) == (6.5, None)
