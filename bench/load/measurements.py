@@ -38,6 +38,9 @@ PAUSE_S_MIN: Final = 0.002
 PAUSES_MAX: Final = 1_000
 """A generator reports this many of its longest pauses between completions, if they last at least `PAUSE_S_MIN`."""
 
+TICK_S: Final = 0.01
+"""The resolution at which a run can be divided into the phases of its faults."""
+
 _pack_sample: Final = Struct("3d").pack
 _SAMPLE_BYTES: Final = 24
 _pack_span: Final = Struct("<2d").pack
@@ -103,6 +106,8 @@ class Measurements(msgspec.Struct, kw_only=True):
     unfinished: int | None = None
     slowest_ended_ms: float | None = None
     """These two are as in `Summary`."""
+    ticks: bytes = b""
+    """The operations of each `TICK_S`; see `decode_ticks`."""
 
 
 class LatencyCollector:
@@ -118,6 +123,7 @@ class LatencyCollector:
         self._intended = array("d")
         self._windows = [results.new_histogram() for _ in range(self._count)]
         self._completed = np.zeros(self._count, dtype=np.int64)
+        self._ticks = np.zeros((3, int(np.ceil((window.end - window.start) / TICK_S)) + 1))
         self._failed: list[float] = []
         self._unknown: list[float] = []
         self._histograms: dict[str, dict[str, Any]] = {}
@@ -184,6 +190,7 @@ class LatencyCollector:
         indexes = self._window_indexes(ends)
         self._completed += np.bincount(indexes, minlength=self._count)
         self._total += len(ends)
+        self._count_by_tick(intended, ends)
         for index in np.unique(indexes).tolist():
             _record_latencies(self._windows[index], (ends - intended)[indexes == index])
         counted_at = intended if self._open else ends
@@ -208,6 +215,15 @@ class LatencyCollector:
             self._late.append((starts - intended)[counts])
             self._slowest_ended_s = float((ends - intended)[ended].max(initial=self._slowest_ended_s))
             self._count_completions(kinds[ended], ends[ended])
+
+    def _count_by_tick(self, starts: Reals, ends: Reals) -> None:
+        size = self._ticks.shape[1]  # the last tick takes what ended after the run
+        began, ended = (
+            ((times - self._window.start) / TICK_S).astype(np.int64).clip(0, size - 1) for times in (starts, ends)
+        )
+        self._ticks[0] += np.bincount(began, minlength=size)
+        self._ticks[1] += np.bincount(began, 1e3 * (ends - starts), size)
+        self._ticks[2] += np.bincount(ended, minlength=size)
 
     def _count_completions(self, kinds: npt.NDArray[np.uint8], ends: Reals) -> None:
         for kind in np.unique(kinds).tolist():
@@ -274,6 +290,7 @@ class LatencyCollector:
             completions={kind: counts.tolist() for kind, counts in self._completions.items()},
             unfinished=max(0, self._offered - self._sampled - self._failures - self._uncertain) if self._open else None,
             slowest_ended_ms=1e3 * self._slowest_ended_s if self._open else None,
+            ticks=self._ticks.astype("<f8").tobytes(),
         )
 
     def _count_by_window(self, times: Reals) -> list[int]:
@@ -284,6 +301,11 @@ class LatencyCollector:
 def decode_spans(data: bytes) -> Reals:
     """Return one row for each operation: its start and its end, in seconds from the start of the run."""
     return np.frombuffer(data, dtype="<f8").reshape(-1, 2)
+
+
+def decode_ticks(data: bytes) -> Reals:
+    """Return three rows by tick: the completed operations that began, their latencies in ms, and those that ended."""
+    return np.frombuffer(data, dtype="<f8").reshape(3, -1)
 
 
 def _within(times: Reals, window: Window) -> npt.NDArray[np.bool_]:

@@ -30,6 +30,7 @@ from bench.report.impacts import impact_rows, is_closed_loop
 from bench.report.latency_tables import call_rows, column_titles, region_rows
 from bench.report.main_plot import select_main_plot
 from bench.report.model_error import model_errors
+from bench.report.phases import PHASE_NOTE, PHASE_TITLES, phase_rows
 from bench.report.plot_selection import PlotSpec, file_name, middle_value, palette_of, select_plots
 from bench.report.style import Palette, render
 from bench.report.target_names import with_display_names
@@ -85,6 +86,8 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
             suite=msgspec.json.format(msgspec.json.encode(folder.manifest.suite), indent=2).decode(),
             standing_titles=STANDING_TITLES,
             standing_note=STANDING_NOTE,
+            phase_titles=PHASE_TITLES,
+            phase_note=PHASE_NOTE,
             verdict_text=verdict_text,
         )
     )
@@ -105,6 +108,7 @@ def _section(
         "standings": standing_rows(view),
         "ratios": view.compared_by if len(view.labels) > 1 else [],
         "impacts": [row for point in view.points for row in impact_rows(point)],
+        "phases": phase_rows(view),
         "closed_loop": any(map(is_closed_loop, view.points)),
         "rows": [point for value in view.values for label in view.labels if (point := view.at(label, value))],
         "columns": column_titles(view),

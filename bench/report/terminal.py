@@ -30,6 +30,7 @@ from bench.report.headlines import STANDING_NOTE, STANDING_TITLES, standing_rows
 from bench.report.impacts import impact_rows
 from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
+from bench.report.phases import PHASE_NOTE, PHASE_TITLES, phase_rows
 from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, deviations_of, experiments_of
 from bench.results import ResultSet, RunResult
@@ -97,14 +98,14 @@ def _figures(view: ExperimentView, point: PointView, ratios: Sequence[str]) -> l
     return [*cells, mean_text(point.p50), mean_text(point.p99)]
 
 
-def standings_table(view: ExperimentView, rows: Sequence[Sequence[str]]) -> Table:
-    """Return the table behind an experiment's headline."""
-    grid = Table(title=literal_text(f"{view.title}: standings"), title_justify="left", title_style="bold")
-    for title in STANDING_TITLES:
-        grid.add_column(title, overflow="fold")
+def text_table(title: str, titles: Sequence[str], rows: Sequence[Sequence[str]], note: str) -> Table:
+    """Return a table whose cells are formatted already."""
+    grid = Table(title=literal_text(title), title_justify="left", title_style="bold")
+    for column in titles:
+        grid.add_column(column, overflow="fold")
     for row in rows:
         grid.add_row(*map(literal_text, row))
-    grid.caption, grid.caption_justify = STANDING_NOTE, "left"
+    grid.caption, grid.caption_justify = note, "left"
     return grid
 
 
@@ -222,7 +223,9 @@ def _print_experiment(view: ExperimentView, out: Console) -> None:
     runs = [run for point in view.points for run in point.usable]
     out.print(table(view))
     if standings := standing_rows(view):
-        out.print(standings_table(view, standings))
+        out.print(text_table(f"{view.title}: standings", STANDING_TITLES, standings, STANDING_NOTE))
+    if phases := phase_rows(view):
+        out.print(text_table(f"{view.title}: phases", PHASE_TITLES, phases, PHASE_NOTE))
     for rows in filter(None, (region_rows(view), call_rows(view))):
         out.print(latency_table(view, rows))
     if any(run.load.get("request") for run in runs):

@@ -290,6 +290,8 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """
     elected: bool = False
     """True if that was when a new leader began to accept commands, and False if it was when the log advanced again."""
+    elections_s: list[float] | None = None
+    """When a new leader began to accept commands, from this fault until the next; None if that was not observed."""
 
     @property
     def recovery_ms(self) -> float | None:
@@ -316,6 +318,21 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     def pause_ms(self) -> float | None:
         """The length of that pause."""
         return None if self.pause_s is None else 1e3 * (self.pause_s[1] - self.pause_s[0])
+
+
+class Phase(msgspec.Struct, kw_only=True):
+    """A part of the measurement interval in which no fault begins or ends."""
+
+    name: str
+    """``before``, ``during kill``, ``after kill`` or the like."""
+    from_s: float
+    to_s: float
+    throughput: float
+    """The operations that completed in it, per second."""
+    mean_ms: float | None
+    """The mean latency of the completed operations that began in it, weighted by region; None without one."""
+    elections: int | None
+    """The leaders that were elected in it, from the first fault on; None if that was not observed."""
 
 
 class FaultImpact(msgspec.Struct, kw_only=True):
@@ -567,6 +584,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     """The first distinct messages of each type in ``errors``; empty in runs of 0.9.0 and earlier."""
     partial_trace: bool = False
     """True if the workload is a trace that lacks calls, or may lack some. The ``notes`` say why."""
+    phases: list[Phase] = []
+    """The figures before, during and after each fault; empty without faults, and in runs of 0.11.0 and earlier."""
 
     @property
     def recovery_ms(self) -> float | None:

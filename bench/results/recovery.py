@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from bench.results.records import STALL_MARGIN_MS, FaultEvent
@@ -20,16 +21,11 @@ SLOWDOWNS: Final = frozenset({"slow", "slow-disk", "flaky"})
 """The kinds of fault under which a replica goes on working."""
 
 
-def recovers_by_election(capabilities: Capabilities) -> bool:
-    """Return True if a new leader can commit at once. With local reads, it may have to wait for leases to expire."""
-    return capabilities.routing == "leader" and not capabilities.local_reads
-
-
 class CommitLog:
     """When a cluster with one log elected leaders and advanced that log, in seconds from the start of the run."""
 
-    def __init__(self, *, by_election: bool) -> None:
-        self._by_election = by_election
+    def __init__(self, *, by_election: bool, has_leader: bool = True) -> None:
+        self._by_election, self._has_leader = by_election, has_leader
         self._terms: dict[int, set[str]] = {}
         self._position = -1
         self._elections_s: list[float] = []
@@ -37,14 +33,21 @@ class CommitLog:
         """When each leader was first seen, including the one with which the run began."""
         self._commits_s: list[float] = []
 
+    @classmethod
+    def of(cls, capabilities: Capabilities) -> CommitLog:
+        """Return the log for a protocol. With local reads, a new leader may have to wait for leases to expire."""
+        has_leader = capabilities.routing == "leader"
+        return cls(by_election=has_leader and not capabilities.local_reads, has_leader=has_leader)
+
     def observe(self, at_s: float, replica: int, *, leads: bool, term: str, position: int) -> None:
         """Record a replica's status. Times must not decrease."""
         is_first = replica not in self._terms
         terms = self._terms.setdefault(replica, set())
         # A deposed leader that wakes up still claims its old term, which is no election.
-        if leads and self._by_election and term not in terms:
+        if leads and self._has_leader and term not in terms:
             terms.add(term)
-            self._leaders.append((at_s, replica))
+            if self._by_election:
+                self._leaders.append((at_s, replica))
             if not is_first:
                 self._elections_s.append(at_s)
         if position > self._position:
@@ -53,8 +56,10 @@ class CommitLog:
 
     def annotate(self, faults: Sequence[FaultEvent]) -> None:
         """Record the recovery from each fault that had one."""
-        injected = [fault for fault in faults if not fault.error and fault.kind != "heal"]
-        for fault in injected:
+        injected = sorted((each for each in faults if not each.error and each.kind != "heal"), key=attrgetter("at_s"))
+        for fault, next_s in zip(injected, [*(each.at_s for each in injected[1:]), inf], strict=False):
+            if self._has_leader:
+                fault.elections_s = [at_s for at_s in self._elections_s if fault.at_s <= at_s < next_s]
             # An outage belongs to this fault if it began before the fault was healed, and before the next one.
             later_s = [self._handover_s(fault, other) for other in injected if other.at_s > fault.at_s]
             until_s = min([inf if fault.until_s is None else fault.until_s, *later_s])
@@ -88,7 +93,7 @@ class CommitLog:
     def _find_election(self, from_s: float, to_s: float) -> float | None:
         """Return the first election of a leader that was not replaced before the next commit."""
         elections_s = [at_s for at_s in self._elections_s if from_s < at_s <= to_s]
-        if not elections_s:
+        if not (self._by_election and elections_s):
             return None
         committed_s = self._next_commit_s(elections_s[0])
         return max(at_s for at_s in elections_s if at_s <= committed_s)

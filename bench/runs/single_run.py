@@ -20,6 +20,7 @@ from bench.results import Resources, RunResult, RunVerdict, Stage
 from bench.results.error_reasons import merge_reasons
 from bench.runs.attribution import Observer, assign_client_shares
 from bench.runs.fault_impact import measure_impacts
+from bench.runs.fault_phases import measure_phases
 from bench.runs.faults import Timeline, make_timeline
 from bench.runs.hosts import clock_records
 from bench.runs.networks import Shaper
@@ -286,6 +287,7 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
             fault.pause_s = longest_pause((each.measured for each in outputs), fault.at_s, until_s)
     callers = None if open_loop else plan.in_flight_by_generator()
     run.impacts = measure_impacts(parts, run.faults, run.measured_s, callers)
+    run.phases = measure_phases(parts, run.faults, run.measured_s, run.client_shares)
     for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count

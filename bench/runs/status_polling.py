@@ -9,7 +9,7 @@ from typing import Final
 
 from bench.load import etcd_methods
 from bench.load.measurements import Window
-from bench.results.recovery import CommitLog, recovers_by_election
+from bench.results.recovery import CommitLog
 from bench.suites.faults import RECONFIGURATIONS, Fault
 from bench.targets import Target
 from bench.targets.synod import SynodTarget
@@ -65,9 +65,7 @@ def create_poller(target: Target, faults: Sequence[Fault]) -> StatusPoller | Non
     """Return a poller if the run has faults, and the cluster has one log and the same members throughout."""
     if target.cluster is None or not faults or any(fault.kind in RECONFIGURATIONS for fault in faults):
         return None
-    by_election = True
-    if isinstance(target, SynodTarget):
-        if not target.spec.capabilities.total_order:
-            return None
-        by_election = recovers_by_election(target.spec.capabilities)
-    return StatusPoller(target.cluster.layout, CommitLog(by_election=by_election))
+    if not isinstance(target, SynodTarget):
+        return StatusPoller(target.cluster.layout, CommitLog(by_election=True))
+    capabilities = target.spec.capabilities
+    return StatusPoller(target.cluster.layout, CommitLog.of(capabilities)) if capabilities.total_order else None

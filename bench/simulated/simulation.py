@@ -17,7 +17,7 @@ from bench.load.generator import GeneratorResult, GeneratorSpec, trace_shares, w
 from bench.load.history import FinalRead, Recorder
 from bench.load.measurements import LatencyCollector, Window
 from bench.results import FaultEvent, Link, Network, Resources
-from bench.results.recovery import CommitLog, recovers_by_election
+from bench.results.recovery import CommitLog
 from bench.shaping import UNSHAPED
 from bench.simulated.canaries import SimulatedCanary
 from bench.simulated.clients import SimulatedClient, SimulatedLoad
@@ -339,7 +339,7 @@ class Simulation:
         )
         injector.schedule(faults, window.end)
         if self.spec.capabilities.total_order:
-            commits = CommitLog(by_election=recovers_by_election(self.spec.capabilities))
+            commits = CommitLog.of(self.spec.capabilities)
             poll_status(self.world, self.replicas, window, commits)
             self.world.at(window.end, commits.annotate, injector.events)
         return injector.events
