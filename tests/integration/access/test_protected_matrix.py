@@ -54,6 +54,7 @@ CALLS = {
     "put_input": lambda md, t: md.put_input(t.run, t.other),
     "put_output": lambda md, t: md.put_output(t.run, t.other),
     "reap": lambda md, _: md.reap(),
+    "record_check": lambda md, t: md.record_check(t.good, "rule", passed=False),
     "relocate": lambda md, t: [md.relocate(old.uri, t.other.uri, force=True) for old in (t.good, md.resolve(ALIAS))],
     "restore": lambda md, t: md.restore(t.scratch / "backup", artifacts=t.site.root, revive_purged=True),
     "resume": lambda md, t: within(md.resume(t.run, reopen=True, step=0), lambda run: run.flush()),
