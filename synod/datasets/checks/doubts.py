@@ -2,48 +2,73 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from synod.datasets.checks.relations import Relation
-from synod.datasets.checks.syntax import EVERY_COLUMN, ColumnUse, Syntax, TableName
+from synod.datasets.checks.syntax import EVERY_COLUMN, Syntax, TableName, Uses
 from synod.datasets.content import Undecidable
+from synod.datasets.content.tables.declared_types import require_century
 from synod.datasets.content.tables.text_values import (
     UNORDERED,
+    TextSurvey,
     compares_in_utc,
     find_placeholders,
     no_order,
     open_placeholders,
     parse_iso,
+    require_text_order,
+    survey_constant,
     survey_text,
 )
 from synod.datasets.content.tables.values import is_ordered, is_text, value_type
+
+_SHORT_YEAR_FIRST: Final = r"^\s*\d{1,3}[-/\\ ]\d\d?[-/\\ ]\d\d?($|\D)"
+"""DuckDB casts 02/11/24 to a day of the year 2."""
 
 
 def resolve_text(syntax: Syntax, table: TableName, relation: Relation) -> dict[str, Any]:
     """Return the columns of ISO text that a query orders, as the times that it must see in their place.
 
     Raises:
-        Undecidable: it orders other text with digits, or tests for null where a text may stand for one.
+        Undecidable: the answer depends on the order of other text with digits, on a spelled null, or on a century.
     """
+    ordered = syntax.ordered
+    for name in (*relation.named(syntax.names), *_columns(ordered, table, relation)):
+        require_century(relation.column_type(name), relation.column(name).chunks)
+    for name in _undeclared_text(syntax.read_as_dates, table, relation):
+        cells = relation.column(name)
+        if len(short := cells.filter(pc.match_substring_regex(cells, _SHORT_YEAR_FIRST))):
+            raise no_order(relation.column_type(name), TextSurvey(UNORDERED, short[0].as_py()), "a date")
+    times = _resolve_order(ordered, table, relation)
+    named = _columns(syntax.beside_texts, table, relation)
+    for name in _undeclared_text(syntax.tested_for_null, table, relation):
+        if name not in times and (
+            unnamed := [each for each in _spelled_nulls(relation, name) if each not in named.get(name, ())]
+        ):
+            raise open_placeholders(relation.column_type(name), unnamed)
+    return times
+
+
+def _resolve_order(ordered: Uses, table: TableName, relation: Relation) -> dict[str, Any]:
+    """The fields of ISO text have fixed widths, so text that a query cuts out of it keeps its order."""
+    uses = {use: set() if use.name == EVERY_COLUMN else texts for use, texts in ordered.items() if not use.is_edited}
+    unedited = _columns(uses, table, relation)
     times = {}
-    for name in _undeclared_text(syntax.ordered, table, relation):
+    for name in _undeclared_text(ordered, table, relation):
         if is_ordered(relation.schema.field(name).type):
             raise Undecidable(f"SQL would order the categories of {name!r} by their text: list those you mean with IN")
         cells, column = relation.column(name), relation.column_type(name)
         survey = survey_text(cells.chunks)
         if survey.kind == UNORDERED:
             raise no_order(column, survey)
-        if survey.is_time:
+        if not survey.is_time:
+            for bound in sorted(unedited.get(name, ())):
+                require_text_order(column, survey, survey_constant(bound))
+        elif name in unedited:
             times[name] = parse_iso(cells, survey, in_utc=compares_in_utc(column, survey))
-    for name in _undeclared_text(syntax.tested_for_null, table, relation):
-        if name not in times and (
-            unnamed := [each for each in _spelled_nulls(relation, name) if each not in syntax.texts]
-        ):
-            raise open_placeholders(relation.column_type(name), unnamed)
     return times
 
 
@@ -53,8 +78,17 @@ def _spelled_nulls(relation: Relation, name: str) -> list[str]:
     return [*find_placeholders(cells.chunks), *([""] if is_empty else [])]
 
 
-def _undeclared_text(uses: Collection[ColumnUse], table: TableName, relation: Relation) -> Iterator[str]:
-    names = {each.name for each in uses if each.table in {None, table}}
-    for name in relation.schema.names if EVERY_COLUMN in names else relation.named(names):
-        if is_text(value_type(relation.schema.field(name).type)) and not relation.column_type(name).is_declared:
-            yield name
+def _columns(uses: Uses, table: TableName, relation: Relation) -> dict[str, set[str]]:
+    """Return the columns of a table that some uses may mean, each with the texts beside it."""
+    found: dict[str, set[str]] = {}
+    for use, texts in uses.items():
+        if use.table in {None, table}:
+            for name in relation.schema.names if use.name == EVERY_COLUMN else relation.named([use.name]):
+                found.setdefault(name, set()).update(texts)
+    return found
+
+
+def _undeclared_text(uses: Uses, table: TableName, relation: Relation) -> list[str]:
+    used = _columns(uses, table, relation)
+    texts = (each.name for each in relation.schema if each.name in used and is_text(value_type(each.type)))
+    return [name for name in texts if not relation.column_type(name).is_declared]

@@ -16,7 +16,8 @@ from synod.datasets.checks.doubts import resolve_text
 from synod.datasets.checks.queries import Query, require_distinct
 from synod.datasets.checks.relations import Relation
 from synod.datasets.checks.results import Outcome, Report, name_in_split
-from synod.datasets.checks.syntax import CHECKED, Syntax, TableName, quote_name, quote_text
+from synod.datasets.checks.syntax import CHECKED, Syntax, TableName, list_value_functions, quote_name, quote_text
+from synod.datasets.checks.zones import choose_zone
 from synod.datasets.content import ContentError, Data, ReadOptions
 
 OpenVersion: TypeAlias = Callable[[str], Data]
@@ -64,7 +65,7 @@ class _Runner:
         self, connection: Any, data: Data, options: ReadOptions, open_version: OpenVersion, directory: str
     ) -> None:
         self._connection, self._open_version, self._directory = connection, open_version, directory
-        self._options = options
+        self._options, self._value_functions = options, list_value_functions(connection)
         self._checked = Relation(data, options, directory)
         self._views: dict[tuple[str, str], object] = {}
         self._versions = {CHECKED: data}
@@ -86,7 +87,7 @@ class _Runner:
     def _parse(self, sql: str) -> Syntax | str:
         """Return the reason if the text is not a query."""
         try:
-            return Syntax.parse(self._connection, sql)
+            return Syntax.parse(self._connection, sql, self._value_functions)
         except (ValueError, RecursionError, duckdb.Error) as error:
             return _explain(error)
 
@@ -110,7 +111,7 @@ class _Runner:
             tables = self._open_tables(syntax)
             times = {name: resolve_text(syntax, name, relation) for name, relation in tables.items()}
             select = partial(self._select, tables=tables, times=times)
-            self._connection.execute(f"SET TimeZone = {quote_text(_time_zone(syntax, tables.values()))}")
+            self._connection.execute(f"SET TimeZone = {quote_text(choose_zone(syntax, tables.values()))}")
             source = f"query({quote_text(sql)})"
             (count,) = select(f"SELECT count(*) FROM {source}").column(0).to_pylist()
             if not count or examples == 0:
@@ -163,17 +164,6 @@ def _fetch(result: Any) -> Any:
 
 def _undecided(reason: str) -> dict[str, Any]:
     return {"result": "undecided", "reason": reason}
-
-
-def _time_zone(syntax: Syntax, tables: Iterable[Relation]) -> str:
-    """Return the zone of the times that a query names, or UTC if they have several. The machine's never counts."""
-    kinds = (each.schema.field(name).type for each in tables for name in each.named(syntax.names))
-    zones = {str(kind.tz) for kind in kinds if getattr(kind, "tz", None)}
-    zone = zones.pop() if len(zones) == 1 else "UTC"
-    if zone[0] not in "+-":
-        return zone
-    # DuckDB 1.2 knows only the offsets that have a name, whose sign is reversed.
-    return f"Etc/GMT{-int(zone[:3]):+}" if zone.endswith(":00") else f"GMT{zone}"
 
 
 def _explain(error: Exception) -> str:

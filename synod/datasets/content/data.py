@@ -326,7 +326,8 @@ class Data:
             from synod.datasets.content.tables.table import Table
 
         prefetcher = Prefetcher(self._fileset)
-        return Table(self._table_manifest, prefetcher.open, prefetcher.expect, label=self.name)
+        unchecked = self._declared.options.types.keys() - self._declared.unconverted
+        return Table(self._table_manifest, prefetcher.open, prefetcher.expect, label=self.name, unchecked=unchecked)
 
     @functools.cached_property
     def _base(self) -> Data:

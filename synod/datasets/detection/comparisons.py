@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from synod.datasets.content.connectors.parsed_types import describe_doubtful_year, find_doubtful_year
+from synod.datasets.content.tables.declared_types import require_century
 from synod.datasets.content.tables.text_values import (
     PLACEHOLDERS,
     WORDS,
@@ -223,9 +223,7 @@ def _fits_doubles(numbers: Any) -> bool:
 def _time_keys(left: ValueColumn, right: ValueColumn) -> Keys:
     """Return counts of the finer unit of the two. Times are in UTC if both operands have zones, and otherwise local."""
     for each in (left, right):
-        is_open = "%y" in each.type.notation and each.type.century is None and each.family != TEXT
-        if is_open and (year := find_doubtful_year(each.values)):
-            raise Undecidable(describe_doubtful_year(each.type.name, year))
+        require_century(each.type, [each.values])
     mixed = right if right.survey.has_zones and right.survey.has_local_times else left
     in_utc = compares_in_utc(mixed.type, left.survey, right.survey)
     times = [each.times(in_utc=in_utc) for each in (left, right)]

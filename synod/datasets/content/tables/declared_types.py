@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 import pyarrow as pa
@@ -24,6 +24,8 @@ from synod.datasets.content.connectors.parsed_types import (
 )
 from synod.datasets.content.connectors.type_inference import COMMA, TYPES, convert_column
 from synod.datasets.content.options import ReadOptions, declared_decimal, is_clock_format
+from synod.datasets.content.tables.column_types import ColumnType
+from synod.filestore.errors import Undecidable
 
 _COUNTED_UNITS: Final = {"date32": "days", "timestamp": "microseconds", "timestamptz": "microseconds"}
 """What a stored integer counts, by its declared type."""
@@ -93,12 +95,19 @@ def describe_misreading(name: str, cells: Any, kind: str) -> str | None:
     return None
 
 
+def require_century(column: ColumnType, chunks: Iterable[Any]) -> None:
+    """Raise `Undecidable` if ``%y`` has placed a column's dates in a century that may be wrong."""
+    if "%y" in column.notation and column.century is None:
+        for year in filter(None, (find_doubtful_year(each) for each in chunks if pa.types.is_temporal(each.type))):
+            raise Undecidable(describe_doubtful_year(column.name, year))
+
+
 def _is_counted(cells: Any, kind: str) -> bool:
     return kind in _COUNTED_UNITS and pa.types.is_integer(cells.type)
 
 
 class DeclarationCheck:
-    """Checks one declared column when its table is published."""
+    """Checks one declared column when its table is published, or when a reader declares it."""
 
     def __init__(self, name: str, options: ReadOptions, file_format: str) -> None:
         self._name, self._kind, self._decimal = name, options.types[name], declared_decimal(options)
@@ -110,8 +119,8 @@ class DeclarationCheck:
         self.has_corrections = False
         """True if release 0.9.0 would read a cell differently."""
 
-    def observe(self, cells: Any) -> None:
-        """Check more cells, as they are stored. Raises `ArrowException` if they cannot be read rightly."""
+    def observe(self, cells: Any) -> Any:
+        """Check more cells, as they are stored, and return their values. Raises `ArrowException` for a misreading."""
         if problem := describe_misreading(self._name, cells, self._kind):
             raise pa.ArrowInvalid(problem)
         values = convert(self._name, cells, self._kind, self._options)
@@ -121,9 +130,11 @@ class DeclarationCheck:
         self.has_corrections = self.has_corrections or bool(describe_correction(self._name, cells, self._kind))
         if self._kind == "date32" and _is_counted(cells, self._kind):
             self._keep_example("days", cells, values, pc.is_valid(cells))
-        if self._kind not in DECIMAL_MARKS or not is_parsed(cells, self._kind):
-            return
-        cells = trim_cells(cells)
+        if self._kind in DECIMAL_MARKS and is_parsed(cells, self._kind):
+            self._observe_numbers(trim_cells(cells), values)
+        return values
+
+    def _observe_numbers(self, cells: Any, values: Any) -> None:
         is_percent = pc.match_substring_regex(cells, "[%\uff05]")
         self._keep_example("percent", cells, values, is_percent)
         self._keep_example("plain", cells, values, pc.and_not(pc.not_equal(values, 0), is_percent))

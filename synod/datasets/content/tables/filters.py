@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import functools
 import operator
 import re
@@ -13,8 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
-from synod.datasets.content.connectors.parsed_types import describe_doubtful_year, find_doubtful_year
 from synod.datasets.content.tables.column_types import ColumnType
+from synod.datasets.content.tables.declared_types import require_century
 from synod.datasets.content.tables.discrete_values import RELATIONS
 from synod.datasets.content.tables.filter_values import column_of, compare, read_members
 from synod.datasets.content.tables.text_terms import TextColumn
@@ -55,10 +56,8 @@ class FilterColumns:
 
     def require_century(self, field: Any) -> None:
         """Raise `Undecidable` if ``%y`` has placed a column's dates in a century that may be wrong."""
-        column = self.column_type(field.name) if pa.types.is_temporal(field.type) else ColumnType("")
-        if "%y" in column.notation and column.century is None:
-            for year in filter(None, map(find_doubtful_year, self._cells(field.name))):
-                raise Undecidable(describe_doubtful_year(field.name, year))
+        if pa.types.is_temporal(field.type):
+            require_century(self.column_type(field.name), self._cells(field.name))
 
 
 def parse_filters(filters: Any, columns: FilterColumns) -> list[Condition]:
@@ -146,8 +145,8 @@ def _comparison(term: Any, columns: FilterColumns) -> Any:
             return pc.field(name).isin(pa.array(chosen, field.type.value_type))
         if not order or is_text(field.type.value_type) or list(order) != sorted(order):
             raise Undecidable(describe_unordered(columns.column_type(name), value, order))
-    if text is not None and isinstance(bound := _as_python(value), str):
-        return text.compare(relation, bound)
+    if text is not None and isinstance(bound := _as_python(value), str | dt.date | dt.time):
+        return text.compare(relation, bound if isinstance(bound, str) else bound.isoformat())
     return compare(name, relation, value, field)
 
 

@@ -36,7 +36,10 @@ from synod.filestore.files import File
 
 
 class Table:
-    """Reads the table that a manifest describes. ``expect`` receives the small files that a scan will open."""
+    """Reads the table that a manifest describes. ``expect`` receives the small files that a scan will open.
+
+    ``unchecked`` are the columns whose types a reader has declared. A scan refuses the cells that publishing would.
+    """
 
     def __init__(
         self,
@@ -45,8 +48,11 @@ class Table:
         expect: Callable[[Iterable[File]], None] = lambda _: None,
         meter: Meter | None = None,
         label: str = "",
+        *,
+        unchecked: Iterable[str] = (),
     ) -> None:
         self._label = label
+        self._checks = {name: DeclarationCheck(name, manifest.options, manifest.format) for name in unchecked}
         self._orders: dict[str, tuple[Any, ...]] = {}
         self._is_checked = manifest.layout >= CORRECTED_LAYOUT
         """True if the table is known to have passed today's `check`."""
@@ -225,6 +231,8 @@ class Table:
         if (kind := self._types.get(name)) is None:
             return cells.cast(self.schema.field(name).type)
         cells = self._missing.clear(cells)
+        if name in self._checks:
+            return self._missing.clear(self._checks[name].observe(cells))
         values = self._missing.clear(convert(name, cells, kind, self._options))
         if self._is_checked or name in self.read_warnings:
             return values

@@ -127,6 +127,15 @@ def parse_iso(cells: Any, survey: TextSurvey, *, in_utc: bool) -> Any:
     return rewritten(" ([-+])", r"\1").cast(pa.timestamp(unit, "UTC"))
 
 
+def find_offsets(cells: Any) -> set[str]:
+    """Return the offsets of the ISO times in a column of text, in the form ``+02:00``."""
+    texts = _matching(_as_text(cells), rf"^\s*{_DAY}[ T][\d:.]+{_ZONE}\s*$")
+    texts = pc.utf8_trim_whitespace(texts)
+    written = pc.unique(pc.replace_substring_regex(texts, f"^.*?{_HAS_ZONE}", r"\2")).to_pylist()
+    digits = ("+00" if each in {"Z", " UTC"} else each.strip().replace(":", "") for each in written)
+    return {f"{each[:3]}:{each[3:] or '00'}" for each in digits}
+
+
 def compares_in_utc(column: ColumnType, *sides: TextSurvey) -> bool:
     """Return True if all times have a zone. If one side has none, local times are compared. Raises `Undecidable`."""
     if not all(each.has_zones for each in sides):

@@ -32,7 +32,19 @@ def check(md):
         "FROM data WHERE '5' > ALL (SELECT size FROM data)",
         "FROM data t(a, b, c) WHERE b > '5'",
         "WITH t(s) AS (SELECT size FROM data) FROM t WHERE s > '5'",
-        "FROM (SELECT name AS s FROM data UNION ALL SELECT size FROM data) WHERE s > '5'",
+        "FROM (SELECT name AS s FROM data UNION ALL SELECT size FROM data) WHERE s > 'A'",
+        "FROM data WHERE replace(size, ' oz', '') > '9'",
+        "FROM data WHERE split_part(size, ' ', 1) > '9'",
+        "FROM data WHERE size[:3] || '' > '9'",
+        "FROM data WHERE size::TEXT COLLATE NOCASE > '9'",
+        "FROM data WHERE #2 > '9'",
+        "FROM data WHERE list_max([size, '9']) = '9'",
+        "FROM data, unnest([size]) u(s) WHERE s > '9'",
+        "FROM (SELECT * RENAME (size AS s) FROM data) WHERE s > '9'",
+        "FROM (SELECT * REPLACE (size AS n) FROM data) WHERE n > '9'",
+        "FROM (UNPIVOT data ON size INTO NAME k VALUE s) WHERE s > '9'",
+        "FROM data ASOF JOIN (SELECT '9' AS size) USING (size)",
+        "FROM main.data WHERE size > '9'",
     ],
 )
 def test_text_with_digits_has_no_order_until_it_is_declared(check, sql):
@@ -50,6 +62,9 @@ def test_text_with_digits_has_no_order_until_it_is_declared(check, sql):
         ("FROM data WHERE name > 'C'", 1),
         ("FROM data WHERE size IS NULL", 0),
         ("FROM data WHERE name IS NULL OR name = 'NULL'", 1),
+        ("FROM data WHERE name IS NULL OR trim(name) IN ('', 'NULL')", 1),
+        ("FROM data WHERE strpos(size, ' ') + 1 > 3", 1),
+        ("FROM data WHERE try_cast(name AS INT) IS NULL", 2),
     ],
 )
 def test_other_uses_of_text_are_decided(check, sql, count):
@@ -61,6 +76,10 @@ def test_other_uses_of_text_are_decided(check, sql, count):
     [
         "FROM data WHERE name IS NULL",
         "FROM data WHERE COLUMNS('na.*') IS NULL",
+        "FROM data WHERE name IS NOT DISTINCT FROM NULL",
+        "FROM data WHERE name::TEXT IS NULL",
+        "FROM data WHERE name IS NULL OR size = 'NULL'",
+        "FROM (SUMMARIZE data) WHERE null_percentage > 0",
         "SELECT count(name) FROM data HAVING count(name) < count(*)",
     ],
 )
@@ -91,6 +110,50 @@ def test_an_empty_text_passes_no_test_for_null(md, table, suffix):
 def test_iso_text_is_ordered_as_what_it_is(check, cells, bound):
     rows = {"n": range(len(cells)), "x": cells}
     assert [check(f"FROM data WHERE x > '{bound}' AND n {test} 1", rows).violations for test in ("=", "<>")] == [1, 0]
+
+
+def test_a_part_of_iso_text_keeps_its_order(check):
+    assert (
+        check("FROM data WHERE left(x, 4) > '2023'", {"x": ["2023-12-31T23:00Z", "2024-01-01T09:00Z"]}).violations == 1
+    )
+
+
+@pytest.mark.parametrize(
+    ("cells", "condition"),
+    [
+        (["2024-01", "2024-10"], "x > '2024-9'"),
+        (["few", "many"], "x < '5'"),
+        (["02-11-24", "03-11-24"], "x::DATE > '2020-01-01'"),
+        (["02/11/24", "03/11/24"], "x = DATE '2024-11-02'"),
+    ],
+)
+def test_text_is_not_compared_with_another_kind_of_value(check, cells, condition):
+    assert "--type" in check(f"FROM data WHERE {condition}", {"x": cells}).reason
+
+
+def test_a_query_in_quotes_is_refused(check):
+    assert "query_table" in check("FROM data WHERE n IN (SELECT n FROM query_table('data') WHERE #2 > '9')").reason
+
+
+def test_a_short_year_needs_its_century(md):
+    data = md.open(md.draft("dataset", "t", data={"born": ["1/13/63", "2/3/85"]}))
+    for century, result in ((None, "undecided"), (1930, "failed")):
+        options = ReadOptions(types={"born": "%m/%d/%y"}, century=century)
+        query = Query("q", "FROM data WHERE born < '1970-01-01'")
+        assert run_queries(data, [query], md.open, examples=0, options=options).verdict == result
+
+
+@pytest.mark.parametrize("offset", ["+02:00", "+0530", "+02"])
+def test_a_date_means_midnight_in_the_zone_of_iso_text(check, offset):
+    rows = {"x": [f"2024-01-01T23:30{offset}", f"2024-01-02T00:30{offset}", "NA"]}
+    assert check("FROM data WHERE x >= '2024-01-02'", rows).violations == 1
+    assert check("FROM data WHERE try_cast(x AS TIMESTAMPTZ) >= '2024-01-02'", rows).violations == 1
+
+
+def test_a_date_is_refused_beside_times_of_several_zones(check):
+    rows = {"x": ["2024-01-02 00:30:00+01:00", "2024-07-02 00:30:00+02:00"]}
+    assert "offset" in check("FROM data WHERE x >= '2024-07-02'", rows).reason
+    assert check("FROM data WHERE x >= '2024-07-02 00:00:00+02:00'", rows).violations == 1
 
 
 def test_ordered_categories_are_not_ordered_alphabetically(check):

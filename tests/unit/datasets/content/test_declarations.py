@@ -78,6 +78,28 @@ def test_a_stored_short_year_reads_as_before_and_is_not_compared_without_its_cen
     assert len(data.with_options({"century": 1930}).to_arrow(filters=EARLY)) == 1
 
 
+@pytest.mark.parametrize(
+    ("cells", "kind", "message"),
+    [
+        (["3/15/63", "5/14/71"], "%m/%d/%y", "--century"),
+        (["7%", "0.05"], "number", "two scales"),
+        ([1_700_000_000, 1_700_000_001], "timestamp", "misreads"),
+    ],
+)
+def test_a_reader_is_refused_the_misreadings_that_a_publisher_is(md, cells, kind, message):
+    data = md.open(md.draft("dataset", "t", data={"x": cells}))
+    with pytest.raises(NotATable, match=message):
+        data.with_options({"types": {"x": kind}}).to_arrow()
+
+
+@pytest.mark.parametrize("bound", [dt.date(2024, 1, 2), dt.datetime(2024, 1, 1, 22, tzinfo=dt.UTC)])
+def test_text_is_ordered_by_a_date_object_as_by_its_iso_text(table, bound):
+    data = table("t.csv", "n,iso,other\n0,2024-01-01T23:30+02:00,1/2/24\n1,2024-01-02T00:30+02:00,1/3/24\n")
+    assert data.to_arrow(["n"], [("iso", ">=", bound)])["n"].to_pylist() == [1]
+    with pytest.raises(Undecidable, match="--type"):
+        data.to_arrow(filters=[("other", ">=", bound)])
+
+
 def test_a_stored_version_keeps_its_text_and_its_encoding_through_a_repair(md, tmp_path):
     content, columns = (
         "n,day,town\n1 ,31.12.2024,Zürich\n2 ,1.2.2024,Bren\n",
