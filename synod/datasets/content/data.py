@@ -120,7 +120,7 @@ class Data:
     def files(self) -> tuple[File, ...]:
         """The files, with their sizes and digests."""
         if self._is_package_of_files and self._file_joins:
-            samples = self.by_file()
+            samples = self._by_file()
             return tuple(dict.fromkeys(map(samples.file, range(len(samples)))))
         if self._split is None:
             return (self._base if self._is_package_of_files else self).manifest.files
@@ -228,11 +228,14 @@ class Data:
         if table is not None and self._split is not None:
             return table.splits[self._split]
         if table is not None and len(table.splits) > 1 and self._package_split is None:
-            raise ContentError(
-                f"{self.name} has the splits {', '.join(table.splits)}, which are not merged: choose one with "
-                f"split({next(iter(table.splits))!r}), or --split"
-            )
+            raise self._unmerged(list(table.splits))
         return None
+
+    def _unmerged(self, splits: Sequence[str]) -> ContentError:
+        return ContentError(
+            f"{self.name} has the splits {', '.join(splits)}, which are not merged: choose one with "
+            f"split({splits[0]!r}), or --split"
+        )
 
     # ---------------------------------------------------------------------------------------------------------- table
 
@@ -356,7 +359,7 @@ class Data:
         """The package's annotations and splits, keyed for its files."""
         if not any(part.artifact.uri or part.artifact.type == SPLIT for part in self._joined_parts):
             return []
-        samples = self._base.by_file().describe()
+        samples = self._base._by_file().describe()
         from synod.datasets.content.tables.packages import join_to_files
 
         return join_to_files(self.parts, samples)
@@ -367,7 +370,7 @@ class Data:
 
         if self.is_table:
             return describe_unassigned(self._row_joins, self._base._table.batches, outdated)
-        return describe_unassigned(self._file_joins, lambda _: [self._base.by_file().describe()], outdated)
+        return describe_unassigned(self._file_joins, lambda _: [self._base._by_file().describe()], outdated)
 
     @property
     def _joined_parts(self) -> list[Data]:
@@ -565,7 +568,18 @@ class Data:
             transform: applied to each sample on access.
             all_files: list every file on its own, also masks, label files and metadata files. These samples have
                 only the labels of class directories.
+
+        Raises:
+            ContentError: the directory has several splits, and neither one of them nor ``all_files`` is chosen.
         """
+        files = self._by_file(transform=transform, all_files=all_files)
+        # The samples of a package say in a column which split they are in. Those of a directory do not.
+        if files.mixed_splits and not all_files and not any(each.is_split for each in self._file_joins):
+            raise self._unmerged(files.mixed_splits)
+        return files
+
+    def _by_file(self, *, transform: Transform | None = None, all_files: bool = False) -> FileSamples:
+        """Implement `by_file`, also for several splits."""
         if all_files:
             files = self._every_file(transform)
         elif not self._file_joins:
@@ -665,7 +679,7 @@ class Data:
     def _length(self) -> int:
         manifest = self._base._table_manifest
         if not manifest.format:
-            return len(self._samples)
+            return len(self._by_file())
         if manifest.table is None or self.parts:
             return sum(map(len, self.batches([], rows=ROWS_ALL)))
         members, rows = self._members, manifest.table.rows

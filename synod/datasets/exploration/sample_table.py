@@ -164,7 +164,7 @@ def _rows_at(batches: Iterator[Any], positions: Iterable[int]) -> Iterator[tuple
 
 
 def _describe_files(data: Data) -> Any:
-    samples = data.by_file()
+    samples = data._by_file()
     table, files = samples.describe(), [samples.file(index) for index in range(len(samples))]
     table = table.select([PATH, *(name for name in table.column_names if name != PATH)])
     types = [posixpath.splitext(file.name)[1].lower() for file in files]

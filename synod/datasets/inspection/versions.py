@@ -23,10 +23,10 @@ def read_records(data: Any, column: str | None, transform: Callable[[Any], Any] 
         columns = dict(zip(table.column_names, table.columns, strict=True))
         column = column or _text_column(table, data.name)
     else:
-        table = data.by_file().describe()
+        table = data._by_file().describe()
         columns = dict(zip(table.column_names, table.columns, strict=True))
     if column is None:
-        values = [_convert(sample["content"], transform, sample.get("name", "a file")) for sample in data.by_file()]
+        values = [_convert(sample["content"], transform, sample.get("name", "a file")) for sample in data._by_file()]
     else:
         cells = column_values(columns, column)
         values = [_convert(cell, transform, f"row {row + 1} of {column!r}") for row, cell in enumerate(cells)]

@@ -26,6 +26,7 @@ from synod.datasets.content.delimited.dialect import Dialect
 from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import Manifest
 from synod.datasets.content.options import TYPE_NAMES, Warn, read_options
+from synod.datasets.content.publishing.omissions import confirm_omissions
 from synod.datasets.content.tables.formats import TableFile, archive_members
 from synod.datasets.content.tables.table import Table
 from synod.datasets.content.tables.type_decision import earlier_types
@@ -51,7 +52,8 @@ class StagedCopy:
     def __init__(self, data: Data, directory: Path, warn: Warn) -> None:
         self._data, self._directory, self._warn = data, directory, warn
         self._files = list(data.manifest.files)
-        self._options = _with_found_encoding(data._table_manifest)
+        stored = data._table_manifest
+        self._options = confirm_omissions(_with_found_encoding(stored), stored, data._fileset.open)
         self._edits: dict[int, dict[int, dict[str, str]]] = {}
         """By the position of a file in the table."""
         self._places: list[tuple[int, int, str]] = []

@@ -158,7 +158,7 @@ class ContentStore:
             if key is None and previous.manifest.key:
                 columns, unique = previous.manifest.key, unique and previous.manifest.unique
         explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
-        check = partial(previous.check_rows, own_options) if inherit else None
+        check = partial(previous.check_rows, own_options, is_addition=add) if inherit else None
         with explain_errors, self._progress_bar(f"uploading {name}") as progress:
             store_data = partial(write, options=options, storage_options=storage_options, progress=progress, last=last)
             location, found, manifest = await asyncio.to_thread(

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from msgspec.structs import replace
 
@@ -83,6 +83,10 @@ class Warnings:
         return (*lines[:WARNINGS_MAX], *([f"and {counted(more, 'more warning')}"] if more > 0 else []))
 
 
+Omission = Literal["format", "underscore", "split"]
+"""Why a file is not part of a table: it has another format, its name begins with an underscore, or it is in no split."""
+
+
 @dataclass(slots=True)
 class Selection:
     """The files that form a table."""
@@ -91,8 +95,8 @@ class Selection:
     names: list[str]
     splits: Splits = field(default_factory=dict)
     classes: dict[str, str] = field(default_factory=dict)
-    other_formats: list[str] = field(default_factory=list)
-    """The files that are left out only because most have another format."""
+    left_out: dict[str, Omission] = field(default_factory=dict)
+    """The files that no data set card excludes, and that are not read all the same."""
 
 
 def describe(
@@ -102,12 +106,10 @@ def describe(
     *,
     directory: bool,
     find_labels: bool = True,
-    publishing: bool = False,
 ) -> Manifest:
     """Build the manifest of some files, including their table if they form one. Reads the table once.
 
     ``find_labels`` is False for the versions of releases that knew neither class directories nor metadata files.
-    With ``publishing``, rows in another format than the table's are refused. A stored directory reads as it always did.
 
     Raises:
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
@@ -143,30 +145,17 @@ def describe(
         if uniform or options != ReadOptions():
             raise
         return replace(plain, warnings=(f"these are files without a table, because {error}",))
-    if publishing:
-        _require_all_rows(selection, openers)
     return replace(manifest, warnings=warnings.messages())
 
 
-def _require_all_rows(selection: Selection, openers: Mapping[str, Any]) -> None:
-    """Raise `NotATable` if a file was left out for its format, and may hold rows of the table."""
-    if tables := [name for name in selection.other_formats if _holds_rows(TableFile(name, openers[name]))]:
-        raise NotATable(
-            f"most files are {selection.format}, and their table would lack the rows of {abbreviate(tables, 3)}: "
-            f"convert those, or set format to {selection.format} (--format) to leave them out"
-        )
-
-
-def find_other_tables(manifest: Manifest, files: Iterable[File], open_file: Callable[[File], Any]) -> list[str]:
-    """Return those of the files that may hold rows, and that a manifest's table leaves out for their format."""
-    members = {manifest.files[index].name for index in manifest.table.members} if manifest.table else set()
-    left_out = (each for each in files if members and each.name not in members and _is_data(each.name))
-    return [
-        each.name
-        for each in left_out
-        if SUFFIXES.get(suffix_of(each.name)) != manifest.format
-        and _holds_rows(TableFile(each.name, partial(open_file, each)))
-    ]
+def find_left_out(manifest: Manifest, open_file: Callable[[File], Any]) -> dict[str, Omission]:
+    """Return the files that may hold rows, and that the table of a manifest from `describe` leaves out."""
+    if manifest.table is None or len(manifest.table.members) == len(manifest.files):
+        return {}
+    openers, options = {file.name: partial(open_file, file) for file in manifest.files}, manifest.options
+    selection = _select_in_directory(openers, options, Warnings(), find_labels=options.labels is not False)
+    left_out = selection.left_out.items() if selection else ()
+    return {name: why for name, why in left_out if why != "format" or _holds_rows(TableFile(name, openers[name]))}
 
 
 def _holds_rows(file: TableFile) -> bool:
@@ -356,6 +345,8 @@ def _select_in_directory(
     for name in filter(_UNDERSCORED.search, openers):
         if SUFFIXES.get(suffix_of(name)) == selection.format:
             warnings.add(name, "left out of the table, as every name that begins with an underscore is")
+            if declared is None and _is_data(name):
+                selection.left_out[name] = "underscore"
     if options.splits is not False:
         _assign_splits(selection, declared, openers, has_classes=bool(classified))
         _keep_assigned(selection, warnings, is_declared=declared is not None)
@@ -403,6 +394,7 @@ def _keep_assigned(selection: Selection, warnings: Warnings, *, is_declared: boo
                 warnings.add(name, "in several splits by its path: rename it, or set splits to false")
             if name not in assigned:
                 warnings.add(name, "in no split, and left out of the table: set splits to false to read all files")
+                selection.left_out[name] = "split"
         selection.names = [name for name in selection.names if name in assigned]
     else:
         for name in filter(is_named_as_split, selection.names):
@@ -426,7 +418,8 @@ def _select_format(
     if options.format is not None:
         wanted = "csv" if options.format == "text" else options.format
         chosen = [name for name, found in zip(names, formats, strict=True) if found == wanted]
-        return Selection(options.format, chosen or names) if names else None
+        others = (name for name, found in zip(names, formats, strict=True) if chosen and found != wanted)
+        return Selection(options.format, chosen or names, left_out=dict.fromkeys(others, "format")) if names else None
     if names and not any(suffixes):  # Hive and Athena write Parquet without a suffix
         sniffed = TableFile(names[0], openers[names[0]]).sniff()
         return Selection(sniffed, names) if sniffed in {"parquet", "arrow"} else None
@@ -447,4 +440,4 @@ def _select_format(
     for name in other_formats:
         warnings.add(name, f"not {found}, and left out of the table: set format to confirm or change that")
     chosen = [name for name, kind in zip(names, formats, strict=True) if kind == found]
-    return Selection(found, chosen, other_formats=other_formats)
+    return Selection(found, chosen, left_out=dict.fromkeys(other_formats, "format"))

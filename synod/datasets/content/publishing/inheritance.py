@@ -12,13 +12,13 @@ import msgspec
 
 from replica.text.plurals import counted
 from synod.datasets.content.data import Data
-from synod.datasets.content.layouts.discovery import find_other_tables
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.content.publishing.additions import member_names, require_same_layout
+from synod.datasets.content.publishing.omissions import require_all_rows
 from synod.datasets.interfaces import Artifact
 from synod.filestore.errors import ContentError, NotATable, WrongKey
 from synod.filestore.files import File
-from synod.filestore.listing import abbreviate
 
 _log = logging.getLogger("synod.datasets")
 
@@ -89,16 +89,19 @@ class Predecessor:
             raise
 
     def check_rows(
-        self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, open_file: Callable[[File], Any]
+        self,
+        given: ReadOptions | Mapping[str, Any] | None,
+        new: Manifest,
+        open_file: Callable[[File], Any],
+        *,
+        is_addition: bool,
     ) -> None:
-        """Raise `NotATable` if an inherited option drops rows. A format confirms no file that came later."""
-        if "format" in self._omitted(read_options(given)):
-            known = {file.name for file in self.manifest.files}
-            if tables := find_other_tables(new, (file for file in new.files if file.name not in known), open_file):
-                raise NotATable(
-                    f"the table would lack the rows of {abbreviate(tables, 3)}. Nothing was published: convert those, "
-                    f"or set format to {new.format} (--format) to leave them out"
-                )
+        """Raise `NotATable` if rows are dropped. An inherited option confirms that for no file that came later."""
+        own, old = read_options(given), self.manifest
+        known = {file.name for file in old.files} - set(member_names(old)) if old.table else ()
+        require_all_rows(own, new, open_file, known=known)
+        if is_addition and self._version is not None:
+            require_same_layout(old, new, own, self._version.name or "")
         self._check_skipped_rows(given, new, open_file)
 
     def _check_skipped_rows(

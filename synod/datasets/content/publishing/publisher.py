@@ -10,6 +10,7 @@ import os
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import MANIFEST, Manifest
 from synod.datasets.content.options import ReadOptions, read_options
 from synod.datasets.content.publishing.external_manifest import store_manifest
+from synod.datasets.content.publishing.omissions import require_all_rows
 from synod.datasets.content.publishing.version_files import LastVersion, VersionFiles
 from synod.datasets.content.reading.block_fetcher import BlockFetcher
 from synod.datasets.content.reading.file_reader import FileReader
@@ -81,7 +83,7 @@ def write(
         options: how the files are read as a table.
         storage_options: passed to fsspec; not stored.
         progress: called with the bytes copied and the total.
-        check: called before any file is copied.
+        check: called before any file is copied; by default `require_all_rows`.
         last: the version whose unchanged files are reused, or to which the data are added.
 
     Raises:
@@ -126,7 +128,8 @@ class Publisher:
         check: Check | None = None,
         last: LastVersion | None = None,
     ) -> None:
-        self._unique, self._progress, self._check, self._last = unique, progress, check, last
+        self._unique, self._progress, self._last = unique, progress, last
+        self._check = check or partial(require_all_rows, options)
         self._name, self._key, self._options, self._cache, self._storage = name, key, options, cache, storage
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
@@ -197,13 +200,10 @@ class Publisher:
             return FileReader(BlockFetcher(file, contents.source(file), self._cache, self._name))
 
         try:
-            manifest = describe(
-                contents.files, open_file, self._options, directory=contents.is_directory, publishing=True
-            )
+            manifest = describe(contents.files, open_file, self._options, directory=contents.is_directory)
         except NotATable as error:
             raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
-        if self._check is not None:
-            self._check(manifest, open_file)
+        self._check(manifest, open_file)
         if self._key:
             _check_key(manifest, open_file, self._key, label, unique=self._unique)
         return replace(manifest, key=self._key, unique=self._unique)

@@ -63,18 +63,23 @@ def test_a_package_has_the_rows_that_its_split_selects(md):
 
 def test_files_are_accessible_by_index_and_by_split(directory):
     data = directory({"README.md": "# Card", "train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"})
-    assert (len(data), data[0]) == (3, {"name": "test/cat/3.png", "content": b"t", "label": 0, "label_name": "cat"})
+    assert (len(data), data.split("test")[0]) == (
+        3,
+        {"name": "test/cat/3.png", "content": b"t", "label": 0, "label_name": "cat"},
+    )
     assert sorted(data.split("train").by_file(transform=itemgetter("content")).shard(seed=1)) == [b"c", b"d"]
 
 
 @pytest.mark.parametrize("labels", [True, False])
-def test_a_shard_of_the_files_of_several_splits_is_refused(directory, labels):
+def test_the_files_of_several_splits_are_not_merged(directory, labels):
     data = directory({"train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"}, labels=labels)
     assert (len(data), len(data.split("train").shard())) == (3, 2)
     assert len(data.split("train").by_file(all_files=True).shard()) == 2
-    for samples in (data, data.by_file(transform=len), data.by_file(all_files=True)):
-        with pytest.raises(ContentError, match=r"would mix the splits train, test: choose one with split\('train'\)"):
-            samples.shard()
+    every = data.by_file(all_files=True)
+    assert len(list(every)) == 3
+    for read in (data.shard, data.by_file, every.shard, lambda: data[0], lambda: list(data)):
+        with pytest.raises(ContentError, match=r"splits train, test.*: choose one with split\('train'\)"):
+            read()
 
 
 @pytest.mark.parametrize("world_size", [1, 3, 120])

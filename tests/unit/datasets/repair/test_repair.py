@@ -17,6 +17,7 @@ from synod.datasets.content.delimited.dialect import Dialect
 from synod.datasets.detection import Finding, TableError
 from synod.datasets.repair import repair
 from synod.datasets.repair.text_files import edit_delimited, edit_json
+from tests.support.file_names import make
 
 ROME = {1: {"city": "Rome"}}
 
@@ -180,3 +181,15 @@ def test_the_refusal_of_an_archived_version_says_how_to_go_on(md, publish):
         repair(md, old, ROME, name="other")
     md.unarchive("t@1.0.0")
     assert repair(md, old, ROME, name="other").version.name == "other@1.0.0"
+
+
+@pytest.mark.filterwarnings("ignore::synod.datasets.content.DataWarning")
+@pytest.mark.parametrize("left_out", ["train.jsonl", "_train.csv", "sample.csv"])
+def test_a_table_that_an_earlier_release_published_without_some_files_is_repaired(md, tmp_path, monkeypatch, left_out):
+    source = make(tmp_path / "s", dict.fromkeys(["train.csv", "test.csv", left_out], b"id,city\n1,Oslo\n2,Romme\n"))
+    with monkeypatch.context() as earlier:
+        earlier.setattr("synod.datasets.content.publishing.publisher.require_all_rows", lambda *_: None)
+        old = md.draft("dataset", "t", data=source, publish="revision")
+    new = md.open(repair(md, md.open(old).split("train"), ROME).version)
+    assert new.split("train").to_arrow()["city"].to_pylist() == ["Oslo", "Rome"]
+    assert len(new.files) == 3

@@ -97,8 +97,10 @@ def test_splits_are_merged_only_on_request(directory):
     assert (test[:], [each.name for each in test.files]) == ([{"x": 3, "label": None}], ["test.csv"])
     with pytest.raises(NoData, match="it has train, test"):
         data.split("dev")
-    with pytest.warns(DataWarning, match=r"sample\.csv: in no split"):
+    with pytest.raises(NotATable, match=r"lack the rows of sample\.csv.*--no-splits.*--splits"):
         directory(files | {"sample.csv": "y\n1\n"})
+    with pytest.warns(DataWarning, match=r"sample\.csv: in no split"):
+        assert list(directory(files | {"sample.csv": "y\n1\n"}, splits=True).splits) == ["train", "test"]
     assert len(directory({"train.csv": "x\n1\n", "test.csv": "x\n2\n"}, splits=False)) == 2
 
 
@@ -202,9 +204,18 @@ def test_the_lock_file_of_an_open_workbook_is_not_data(directory):
 )
 def test_rows_in_another_format_than_most_are_refused_unless_the_format_is_named(directory, name, content):
     files = {"1.csv": "month\n1\n", "2.csv": "month\n2\n", name: content}
-    with pytest.raises(NotATable, match=f"would lack the rows of {name}.*--format.*Nothing was published"):
+    with pytest.raises(NotATable, match=f"would lack the rows of {name}.*Nothing was published.*--format"):
         directory(files)
     assert directory(files, format="csv").to_arrow()["month"].to_pylist() == [1, 2]
+
+
+@pytest.mark.parametrize("name", ["_2.csv", "_old/2.csv"])
+def test_rows_under_a_name_with_an_underscore_are_refused_unless_the_format_is_named(directory, name):
+    files = {"1.csv": "month\n1\n", name: "month\n2\n", "_temporary/3.csv": "month\n3\n"}
+    with pytest.raises(NotATable, match=f"would lack the rows of {name}\\. .*underscore.*--format"):
+        directory(files)
+    with pytest.warns(DataWarning, match="underscore"):
+        assert directory(files, format="csv").to_arrow()["month"].to_pylist() == [1]
 
 
 def test_a_description_beside_a_table_holds_no_rows(directory):

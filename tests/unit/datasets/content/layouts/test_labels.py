@@ -53,7 +53,7 @@ def test_a_class_named_like_a_split_stays_in_its_own_split(directory, suffix):
 @pytest.mark.parametrize("names", [("train/1.png", "test/2.png"), ("a/1.png", "a/2.png"), ("a/1.bin", "b/1.bin")])
 def test_other_directories_are_not_classes_and_keep_the_earlier_layout(directory, names):
     data = directory(images(*names))
-    assert (list(data), data.manifest.layout) == ([file(name) for name in sorted(names)], 2)
+    assert (list(data.by_file(all_files=True)), data.manifest.layout) == ([file(name) for name in sorted(names)], 2)
 
 
 @pytest.mark.parametrize(

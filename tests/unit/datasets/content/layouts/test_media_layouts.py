@@ -85,7 +85,7 @@ def test_all_files_lists_masks_and_label_files_on_their_own(directory):
     ]
     stored = files(*patterns)
     data = directory(stored | {"README.md": ""})
-    assert len(data.by_file()) == 6
+    assert len(data) == 6
     assert {each["name"]: each["content"].decode() for each in data.by_file(all_files=True)} == stored
     listed = data.split("train").by_file(all_files=True, transform=lambda sample: sample["name"])
     assert sorted(listed) == sorted(name for name in stored if "/train/" in name)

@@ -146,6 +146,31 @@ def test_an_inherited_format_leaves_out_no_new_rows(md, tmp_path):
     assert len(md.open(publish(md, added, add=True, options={"format": "csv"}))) == 2
 
 
+@pytest.mark.filterwarnings("ignore::synod.datasets.content.DataWarning")
+def test_inherited_splits_leave_out_no_new_rows(md, tmp_path):
+    source = make(tmp_path / "s", {"train.csv": JANUARY, "test.csv": FEBRUARY, "sample.csv": JANUARY})
+    publish(md, source, options={"splits": True})
+    publish(md, make(tmp_path, {"train-2.csv": FEBRUARY}) / "train-2.csv", add=True)
+    with pytest.raises(ContentError, match=r"would lack the rows of more\.csv\."):
+        publish(md, make(tmp_path, {"more.csv": FEBRUARY}) / "more.csv", add=True)
+
+
+@pytest.mark.parametrize(
+    ("old", "misfit", "fit", "problem"),
+    [
+        (["year=1/a.csv"], "b.csv", "year=2/b.csv", "no value in the partition column 'year'"),
+        (["cat/1.png", "dog/1.png"], "2.png", "cat/2.png", "lack the labels"),
+        (["train/a/1.png", "train/b/1.png", "test/a/1.png"], "a/2.png", "train/a/2.png", "in no split"),
+        (["a.csv"], "b.jsonl", "b.csv", "is a table"),
+    ],
+)
+def test_added_files_must_fit_the_layout(md, tmp_path, old, misfit, fit, problem):
+    publish(md, make(tmp_path / "old", dict.fromkeys(old, JANUARY)))
+    with pytest.raises(ContentError, match=problem):
+        publish(md, make(tmp_path / "misfit", {misfit: FEBRUARY}), add=True)
+    assert len(md.open(publish(md, make(tmp_path / "fit", {fit: FEBRUARY}), add=True))) == len(old) + 1
+
+
 def test_the_source_that_mlflow_records_for_a_data_set_has_no_signature():
     source = '{"url": "https://ada:HIDDEN@host/t.csv?X-Amz-Signature=HIDDEN&v=2"}'
     stored_source = dataset_fields("1", Dataset("t", "1a", "http", source))["custom"]["source"]
