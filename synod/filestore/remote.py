@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import io
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from typing import Any, Final, TypeAlias
 
 from synod.filestore.digests import for_each
@@ -27,6 +29,14 @@ def stat(source: Source) -> Info:
     """Describe a file or directory. Raises `NoData`."""
     system, path = source.filesystem()
     return dict(source.retry(lambda: system.info(path)))
+
+
+def modified_ms(info: Info) -> int:
+    """Return a file's time under any of the names that fsspec's drivers give it. Without one, the file is new."""
+    for field in ("LastModified", "last_modified", "mtime", "created"):
+        if isinstance(found := info.get(field), datetime | int | float):
+            return int(1000 * (found.timestamp() if isinstance(found, datetime) else found))
+    return time.time_ns() // 1_000_000
 
 
 def require_bucket(source: Source) -> None:

@@ -15,17 +15,18 @@ from synod.filestore.console_upload import answer_timeout_s
 from synod.filestore.digests import matches
 from synod.filestore.errors import ContentError
 from synod.filestore.files import File
+from synod.filestore.remote import modified_ms, stat
 from synod.filestore.sources import Source
 
 _COPYING_SCHEMES: Final = ("s3://", "s3a://", "memory://")
 """Their drivers take names literally, and return when the copy is complete."""
 
 
-def reuse_file(stored: Source, target: Source, file: File, *, fsync: bool = True) -> bool:
+def reuse_file(stored: Source, target: Source, file: File, *, verified_ms: int = 0, fsync: bool = True) -> bool:
     """Make ``target`` a copy of ``stored``, in the same storage. If it returns False, the caller must send the bytes.
 
-    A file on a disk or behind a console is verified by its digest first. One in a bucket is verified by its size, since
-    reading it would cost more than the upload that it saves.
+    The file is verified by its digest first. One in a bucket is not read for that if it has not been written since
+    ``verified_ms``, because reading it would cost more than the upload that it saves.
     """
     with suppress(ContentError, OSError):
         if stored.path is not None and target.path is not None:
@@ -37,11 +38,16 @@ def reuse_file(stored: Source, target: Source, file: File, *, fsync: bool = True
             timeout_s = answer_timeout_s(file.size)
             target.console.call("PUT", "copy", target.filesystem()[1], params, timeout_s=timeout_s, rounds=1)
             return True
-        elif _is_same_server(stored, target) and stored.size() == file.size:
+        elif _is_same_server(stored, target) and _is_intact_object(stored, file, verified_ms):
             (system, source_path), target_path = stored.filesystem(), target.filesystem()[1]
             target.retry(lambda: system.cp_file(source_path, target_path))
             return True
     return False
+
+
+def _is_intact_object(stored: Source, file: File, verified_ms: int) -> bool:
+    info = stat(stored)
+    return info["size"] == file.size and (modified_ms(info) <= verified_ms or matches(stored, file))
 
 
 def _is_same_server(stored: Source, target: Source) -> bool:

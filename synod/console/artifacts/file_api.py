@@ -217,8 +217,7 @@ class FileApi:
     def _reuse(self, source: str, path: str, digest: str) -> None:
         size, stored = self._stat(source)["size"], self._source(source)
         self._root.check_new_file(path)
-        is_intact = stored.path is not None or hash_file(stored) == digest  # `reuse_file` reads only a local file
-        if not (is_intact and reuse_file(stored, self._source(path), File(source, size, digest))):
+        if not reuse_file(stored, self._source(path), File(source, size, digest)):
             raise InvalidValue(f"{source!r} has other content, or cannot be copied here. Nothing was stored: send it")
 
     async def _begin_parts(self, backend: Backend, request: Request, path: str) -> object:

@@ -58,7 +58,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     config: str | None = None
     """One of the configurations in a Hugging Face data set card."""
     splits: bool | None = None
-    """False: ignore names such as train and test, and read all files as one table. True: leave out files in no split."""
+    """False: ignore names such as train and test, and read all files as one table. True: skip files in no split."""
     labels: bool | None = None
     """True: each file's directory is its class. False: ignore class directories and metadata files."""
     missing: tuple[str, ...] | None = None

@@ -6,8 +6,8 @@ import asyncio
 import logging
 import os
 import uuid
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,7 +20,7 @@ from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
 from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Asset, AssetKind, Bump, Ref
 from synod.metadata.model.arguments import as_uri, id_of
-from synod.metadata.model.errors import InvalidValue, NotFound
+from synod.metadata.model.errors import InvalidValue, MetadataError, NotFound
 from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
@@ -35,6 +35,7 @@ from synod.metadata.storage.keys import EdgeCode
 if TYPE_CHECKING:
     from synod.datasets.content import Cache, Data, ReadOptions
     from synod.datasets.content.publishing.version_files import LastVersion
+    from synod.metadata.storage.file_storage import StoredDirectory
 
 _log = logging.getLogger("synod.datasets")
 
@@ -102,6 +103,7 @@ class ContentStore:
             of: the versions or other artifacts that it depends on.
             uri, digest: the location of its files, and their digest as ``sha256:`` and hexadecimal digits.
             properties: any JSON values; `find` accepts them as ``properties.NAME`` without a declaration.
+                The password or signature of a URL in them is masked, except for a model.
             data: a data frame to write, or the path of a file or directory. Its digest is computed. If ``uri`` is
                 given, the data is stored there.
             key: the columns that identify a row. An annotation or split defaults to the key of the data set in ``of``.
@@ -129,23 +131,25 @@ class ContentStore:
         uri = as_uri(uri)
         if data is None:
             _require_no_data_arguments(copy=copy, add=add, inherit=inherit, options=options, key=key)
-            return await self._create_draft(
-                kind, name, of, uri=uri, digest=digest, properties=properties, publish=publish
-            )
+            given: dict[str, Any] = {"uri": uri, "digest": digest, "properties": properties}
+            return await self._note_run(await self._assets.create_draft(kind, name, of, publish=publish, **given))
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
             from synod.datasets.content.manifest import MANIFEST
             from synod.datasets.content.publishing.inheritance import Predecessor
             from synod.datasets.content.publishing.publisher import key_of, write
+        from synod.metadata.storage.file_storage import StoredDirectory
 
         parts = [id_of(each) for each in of]
         path = os.fspath(data) if isinstance(data, str | os.PathLike) else None
         inherit = True if add and inherit is None else inherit
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
+        upload = None
         if managed := await self._is_copied(path, uri, copy, add=add):
             top, storage_options = await self._data_location(storage_options)
-            uri = f"{top}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
+            directory = upload_directory(store, "data", f"d-{uuid.uuid4().hex}")
+            upload, uri = StoredDirectory(to_location(top), directory, storage_options), f"{top}{directory}/"
         known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         needs_latest = inherit is not False or (managed and path is not None)
@@ -159,22 +163,26 @@ class ContentStore:
                 columns, unique = previous.manifest.key, unique and previous.manifest.unique
         explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
         check = partial(previous.check_rows, own_options, is_addition=add) if inherit else None
-        with explain_errors, self._progress_bar(f"uploading {name}") as progress:
-            store_data = partial(write, options=options, storage_options=storage_options, progress=progress, last=last)
-            location, found, manifest = await asyncio.to_thread(
-                store_data, data, name, uri=uri, key=columns, unique=unique, check=check
-            )
-        await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=key is not None or bool(columns))
-        if inherit:
-            await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
+        async with _discarding(upload, Exception):
+            with explain_errors, self._progress_bar(f"uploading {name}") as progress:
+                store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
+                location, found, manifest = await asyncio.to_thread(
+                    store_data, data, name, uri=uri, key=columns, unique=unique, check=check, last=last
+                )
+            has_key = key is not None or bool(columns)
+            await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=has_key)
+            if inherit:
+                await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
         fields = {
             "uri": location,
             "digest": found,
             "properties": {**(properties or {}), MANIFEST: manifest.as_property()},
         }
-        return await self._create_draft(
-            kind, name, parts, register=managed, publish=publish, extends=asset if add else None, **fields
-        )
+        async with _discarding(upload, MetadataError):
+            draft = await self._assets.create_draft(
+                kind, name, parts, register=managed, publish=publish, extends=asset if add else None, **fields
+            )
+        return await self._note_run(draft)
 
     async def _is_copied(self, path: str | None, uri: str, copy: bool | None, *, add: bool) -> bool:
         """Return True if the store keeps the data at a path or URI, or a frame for None. Raises `InvalidValue`."""
@@ -204,9 +212,8 @@ class ContentStore:
             raise error
         return True
 
-    async def _create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:
-        """Create a draft, and record the run inside which that happens: its inputs may have gone into the draft."""
-        draft = await self._assets.create_draft(kind, name, of, **fields)
+    async def _note_run(self, draft: Artifact) -> Artifact:
+        """Record the run inside which a draft was created: its inputs may have gone into the draft."""
         if draft.type in PUBLISHED_TYPES and (run := enclosing_run()) is not None:
             await self._tags.tag(draft, {PUBLISHED_IN_TAG: run.key})
         return draft
@@ -277,6 +284,24 @@ class ContentStore:
             )
 
 
+@asynccontextmanager
+async def _discarding(upload: StoredDirectory | None, failure: type[Exception]) -> AsyncIterator[None]:
+    """Remove a new upload after a failure that leaves it without a version, since no purge would find those cells."""
+    from synod.filestore.errors import ContentError, Unavailable
+
+    def remove(directory: StoredDirectory) -> None:
+        with suppress(ContentError, OSError):  # left to `gc`
+            directory.remove(directory.files(), lambda: None)
+            directory.remove_empty_directories()
+
+    try:
+        yield
+    except failure as error:
+        if upload is not None and not isinstance(error, Unavailable):
+            await asyncio.to_thread(remove, upload)
+        raise
+
+
 def _require_no_data_arguments(*, copy: bool | None, add: bool, inherit: bool | None, options: Any, key: Any) -> None:
     """Raise `InvalidValue` for an argument of `ContentStore.draft` that has no meaning without data."""
     if copy or add:
@@ -304,4 +329,6 @@ def _last_version(
     is_reusable = (
         old is not None and new is not None and (old.kind, old.root, old.store) == (new.kind, new.root, new.store)
     )
-    return LastVersion(file_set(latest, storage_options), is_reusable=is_reusable, is_extended=add)
+    return LastVersion(
+        file_set(latest, storage_options), is_reusable, is_extended=add, created_ms=latest.create_time_ms
+    )

@@ -39,6 +39,8 @@ class Eraser:
         self._db, self._keys, self._assets = db, db.keys, assets
         self.reports: list[Artifact] = []
         """The reports that it has purged, as they were before."""
+        self.earlier: list[Artifact] = []
+        """The artifact and those of its reports that were purged already. Their files may still be there."""
 
     async def purge(self, identity: int) -> Purged:
         """Purge an artifact and its reports. Raises `WrongState` and `Referenced` before it changes anything."""
@@ -47,13 +49,14 @@ class Eraser:
             build = partial(self._write_unless_reported, identity, done)
             result, revision = await self._db.commit("purge", build, prefetch=[self._keys.object(identity)])
             if isinstance(result, Purged):
+                self.earlier += [result.before] if result.before.state == PURGED else []
                 return Purged(
                     result.before, msgspec.structs.replace(result.after, revision=result.after.revision or revision)
                 )
             for report in result:
                 write = partial(self._write_report, report.id)
                 before = await self._db.transact("purge", write, prefetch=[self._keys.object(report.id)])
-                self.reports += [before] if before.state != PURGED else []
+                (self.earlier if before.state == PURGED else self.reports).append(before)
                 done.add(report.id)
 
     async def _write_unless_reported(

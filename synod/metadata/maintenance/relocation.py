@@ -18,7 +18,7 @@ from synod.filestore.sources import Source
 from synod.metadata.assets.stored_files import StorageOptions, map_in_threads, stat, uri_in, verify_files
 from synod.metadata.backend import Backend
 from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
-from synod.metadata.model.arguments import as_text, path_to_text
+from synod.metadata.model.arguments import as_text, as_uri, path_to_text
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.file_registry import Registration, Release, path_of
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
@@ -61,7 +61,7 @@ class Relocation:
         if not old or not new or "\0" in old + new:
             raise InvalidValue("relocation needs the old and the new location, each a directory or a URL")
         self._backend, self._db = backend, backend.db
-        self._new = root_uri(new)
+        self._new = root_uri(as_uri(new))
         # The old path may be a symbolic link by now, or may have been one all along.
         as_given = old if "://" in old or old.startswith("file:") else os.path.abspath(os.path.expanduser(old))
         self._old = (as_given.removesuffix("/") + "/", root_uri(old))

@@ -107,6 +107,15 @@ def redact_urls(text: str) -> str:
     return _URL_QUERY.sub(lambda url: url[1] + _redact_text(url[2]), text)
 
 
+def redact_nested_urls(value: Any) -> Any:
+    """Apply `redact_urls` to each text in a JSON value."""
+    if isinstance(value, dict):
+        return {key: redact_nested_urls(inner) for key, inner in value.items()}
+    if isinstance(value, list):
+        return [redact_nested_urls(item) for item in value]
+    return redact_urls(value) if isinstance(value, str) else value
+
+
 def find_secrets(name: str, value: object) -> Iterator[str]:
     """Yield the secrets in nested options, also those in a connection string such as ``AccountKey=X;...``."""
     if isinstance(value, Mapping):

@@ -6,7 +6,6 @@ import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime
 from typing import Any, NamedTuple
 
 from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
@@ -16,7 +15,6 @@ from synod.filestore import remote
 from synod.filestore.digests import for_each
 from synod.filestore.errors import ContentError, Unavailable
 from synod.filestore.sources import Source
-from synod.metadata.model import now_ms
 from synod.metadata.storage.file_paths import STORES
 
 
@@ -49,7 +47,7 @@ class StoredDirectory:
             return dict(_walk(self._path))
         listing = remote.find_files(self._root.child(self._directory))
         return {
-            name: StoredFile(int(info.get("size") or 0), _modified_ms(info))
+            name: StoredFile(int(info.get("size") or 0), remote.modified_ms(info))
             for name, info in listing.items()
             if info["type"] == "file"
         }
@@ -126,11 +124,3 @@ def _walk(top: str) -> Iterator[tuple[str, StoredFile]]:
                 pending += [f"{path}/{name}" for name in os.listdir(path)]
             elif stat.S_ISREG(status.st_mode):
                 yield path[len(top) + 1 :], StoredFile(status.st_size, status.st_mtime_ns // 1_000_000)
-
-
-def _modified_ms(info: Mapping[str, Any]) -> int:
-    """Return a file's time under any of the names that fsspec's drivers give it. Without one, the file is new."""
-    for field in ("LastModified", "last_modified", "mtime", "created"):
-        if isinstance(time := info.get(field), datetime | int | float):
-            return int(1000 * (time.timestamp() if isinstance(time, datetime) else time))
-    return now_ms()

@@ -30,7 +30,7 @@ from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.model import SOURCE_NAME_PROPERTY, TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
 from synod.metadata.model.arguments import as_dict, as_text, id_of, path_to_text, storable_text
 from synod.metadata.model.errors import InvalidValue
-from synod.metadata.model.redaction import REDACTED, TextMask, find_secrets, redact
+from synod.metadata.model.redaction import REDACTED, TextMask, find_secrets, redact, redact_urls
 from synod.metadata.objects.params import PARAMS_MAX, batches, flatten, trace_replaced
 from synod.metadata.objects.properties import validate_custom
 from synod.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
@@ -338,7 +338,7 @@ class Recorder:
                 self.log.append(Input(data.name, role, data=data))
             return
         ref = cast("Ref", ref)
-        used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
+        used = redact_urls(as_text("a name", ref)) if isinstance(ref, str) else id_of(ref)
         time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
         self.log.append(Input(used, as_text("a role", role), time_ms, exact=isinstance(ref, Artifact)))
 

@@ -84,7 +84,7 @@ class Warnings:
 
 
 Omission = Literal["format", "underscore", "split"]
-"""Why a file is not part of a table: it has another format, its name begins with an underscore, or it is in no split."""
+"""Why a file is not in a table: it has another format, its name begins with an underscore, or it is in no split."""
 
 
 @dataclass(slots=True)

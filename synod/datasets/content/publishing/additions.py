@@ -1,7 +1,7 @@
 """Files that are added to a version must fit its layout.
 
-A file is added under its path inside the given directory. So ``rides/year=2024`` loses its partition, and a single image
-its class and its split. The image would even take the labels from all others, which are no longer at the same depth.
+A file is added under its path inside the given directory. So ``rides/year=2024`` loses its partition, and an image its
+class and its split. The image would even take the labels from all others, which are no longer at the same depth.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def member_names(manifest: Manifest) -> list[str]:
 
 
 def require_same_layout(old: Manifest, new: Manifest, given: ReadOptions, label: str) -> None:
-    """Raise `NotATable` if added files break a version's table, classes, splits or partitions, unless an option asks."""
+    """Raise `NotATable` if added files break a version's table, classes, splits or partitions unasked."""
     if old.table and not new.table and given.format is None:
         reasons = "".join(f" ({each})" for each in new.warnings[:1])
         raise NotATable(

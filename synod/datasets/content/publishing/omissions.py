@@ -1,4 +1,4 @@
-"""A new version's table has the rows of all its files, unless the publisher confirms with an option that it does not."""
+"""A new version's table has the rows of all its files, unless an option confirms that it leaves some out."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ADVICE: Final[dict[Omission, str]] = {
 def require_all_rows(
     given: ReadOptions, manifest: Manifest, open_file: Callable[[File], Any], *, known: Container[str] = ()
 ) -> None:
-    """Raise `NotATable` if a table leaves out rows without the consent of the ``given`` options, except ``known`` files."""
+    """Raise `NotATable` if a table leaves out a file that is not ``known``, and no ``given`` option confirms it."""
     left_out = find_left_out(manifest, open_file)
     for omission, advice in _ADVICE.items():
         is_confirmed = given.splits if omission == "split" else given.format

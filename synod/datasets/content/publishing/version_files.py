@@ -11,7 +11,7 @@ from synod.filestore.digests import ProgressMeter
 from synod.filestore.errors import ContentError
 from synod.filestore.file_store import for_each_durably, store_file
 from synod.filestore.files import File
-from synod.filestore.listing import path_order
+from synod.filestore.listing import check_name, path_order
 from synod.filestore.reuse import reuse_file
 from synod.filestore.sources import Source
 
@@ -24,6 +24,8 @@ class LastVersion(NamedTuple):
     """They are a copy in the storage that receives the new version, so nothing rewrites them."""
     is_extended: bool
     """The new version has them too, except those that a given file replaces."""
+    created_ms: int
+    """Its files had been stored by then."""
 
 
 class VersionFiles:
@@ -36,7 +38,7 @@ class VersionFiles:
         self.is_directory = directory
         if last is not None and last.is_extended:
             carried = [file for file in last.files.manifest.files if file.name not in self._given]
-            self.files = tuple(sorted([*carried, *given], key=lambda file: path_order(file.name)))
+            self.files = tuple(sorted([*carried, *given], key=lambda file: path_order(check_name(file.name))))
             self.is_directory = True
             _require_tree(self.files, last.files.label)
 
@@ -52,8 +54,12 @@ class VersionFiles:
 
         def store_one(file: File, fsync: bool) -> None:
             place = target.child(file.name) if self.is_directory else target
-            stored = reusable.get((file.digest, file.executable))
-            if self._last and stored and reuse_file(self._last.files.source(stored), place, file, fsync=fsync):
+            last, stored = self._last, reusable.get((file.digest, file.executable))
+            if (
+                last
+                and stored
+                and reuse_file(last.files.source(stored), place, file, verified_ms=last.created_ms, fsync=fsync)
+            ):
                 meter.add(file.size)
             else:
                 store_file(self.source(file), place, file, meter, owned=False, fsync=fsync)

@@ -15,7 +15,7 @@ from synod.datasets.content.reading.fileset import FileSet
 from synod.filestore.digests import for_each, matches
 from synod.filestore.errors import AccessDenied, ContentError, NoData, Unavailable, WriteFailed
 from synod.filestore.files import File
-from synod.filestore.listing import abbreviate
+from synod.filestore.listing import abbreviate, check_name
 from synod.filestore.sources import Source
 
 
@@ -43,7 +43,8 @@ def find_displaced(
 
     Args:
         is_displaced: says so of a name, given whether its version is a directory.
-        downloaded: files, without their blocks, that earlier downloads wrote. They were never the only copy.
+        downloaded: files, without their blocks, that earlier downloads wrote. They need no copy of a version that
+            has never had one.
 
     Raises:
         WriteFailed: a version is read from one of the files, or the store has no intact copy of it.
@@ -54,7 +55,10 @@ def find_displaced(
         file, path = owners[name][0].file, os.path.join(root, name)
         if reader := next((each for each in owners[name] if _is_at(each.source, path)), None):
             return f"{reader.version.files.label} is read from there"
-        if File(name, file.size, file.digest) in downloaded or any(map(_is_intact_copy, owners[name])):
+        is_downloaded = File(name, file.size, file.digest) in downloaded
+        if is_downloaded and not any(each.version.is_copy for each in owners[name]):
+            return ""
+        if any(map(_is_intact_copy, owners[name])):
             return ""
         return f"the store has no intact copy of that part of {owners[name][0].version.files.label}"
 
@@ -96,7 +100,7 @@ def _find_owners(
 def _list_files(versions: Iterable[OtherVersion]) -> Iterator[_Owner]:
     for version in versions:
         try:
-            files = version.files.read_manifest().files
+            files = [file for file in version.files.read_manifest().files if check_name(file.name)]
         except Unavailable:
             raise
         except ContentError:

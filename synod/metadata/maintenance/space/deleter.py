@@ -14,10 +14,15 @@ from synod.metadata.maintenance.space.checkpoints import Retention, select_prune
 from synod.metadata.maintenance.space.collector import FileCollector, Policy
 from synod.metadata.maintenance.space.executor import PlanExecutor, Selector
 from synod.metadata.maintenance.space.planner import Keep, Refuse, Scope
-from synod.metadata.maintenance.space.remains import describe_remains, erase_from_cache
+from synod.metadata.maintenance.space.remains import (
+    describe_cached_downloads,
+    describe_remains,
+    erase_from_cache,
+    find_unremoved,
+)
 from synod.metadata.maintenance.space.reports import Deletion, describe_deletion
 from synod.metadata.metrics.points import validate_metric_name
-from synod.metadata.model import BESTS, MODEL_TYPE, AnyObject, Artifact, Best, Kind, Ref
+from synod.metadata.model import BESTS, MODEL_TYPE, PURGED, AnyObject, Artifact, Best, Kind, Ref
 from synod.metadata.model.arguments import as_int, as_text, id_of, one_of, path_to_text
 from synod.metadata.model.errors import InvalidValue, logger, missing_object
 from synod.metadata.storage.addresses import root_uri
@@ -240,8 +245,10 @@ async def purge_artifact(
     report = Deletion(purged={each.id: each.label for each in purged})
     if before.asset and before.type != MODEL_TYPE:  # first, since a large manifest is one of the files
         await asyncio.to_thread(erase_from_cache, purged, policy.storage_options, report)
-    await _remove_files(backend, policy if remove_files else None, report, purged)
-    report.remains = await describe_remains(backend.db, purged, are_files_kept=not remove_files)
+        report.remains += describe_cached_downloads() if before.state == PURGED else []
+    with_files = [*purged, *await find_unremoved(backend.db, eraser.earlier)]
+    await _remove_files(backend, policy if remove_files else None, report, with_files)
+    report.remains += await describe_remains(backend.db, with_files, are_files_kept=not remove_files)
     return after, report
 
 

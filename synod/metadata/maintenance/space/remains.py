@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+import msgspec
+from msgspec.structs import replace
+
 from synod.metadata.maintenance.space.reports import Deletion
-from synod.metadata.model import Artifact
+from synod.metadata.model import MODEL_TYPE, Artifact
 from synod.metadata.model.redaction import redact_urls
-from synod.metadata.objects.file_registry import lists_files, path_of
+from synod.metadata.objects.file_registry import MANIFEST, Release, lists_files, path_of
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import to_location
 
@@ -17,7 +20,8 @@ ALWAYS: Final = (
     "old revisions, until the store is compacted; then free pages on the replicas' disks, until `synod defrag`",
     "the replicas' recent logs, until later writes replace them",
     "backups, exports, downloads into your directories, and old object versions in a bucket",
-    "the data caches of other machines and consoles, until you repeat the purge there",
+    "the files of publications that were interrupted, until `synod md gc --unregistered`",
+    "the data caches of other machines and consoles, until you repeat the purge there and delete their `downloads`",
 )
 
 
@@ -38,6 +42,22 @@ def erase_from_cache(purged: Sequence[Artifact], storage_options: Mapping[str, A
         report.errors.append(f"this machine's data cache was not cleared, so repeat the purge: {error}")
 
 
+async def find_unremoved(db: Database, purged: Sequence[Artifact]) -> list[Artifact]:
+    """Return those purged versions of data whose files are still there, with the URI and a manifest that brought them.
+
+    A purge clears the URI, and writes the release of its files in the same transaction. So their revisions are equal.
+    """
+    by_revision = {each.revision: each for each in purged if each.asset and each.type != MODEL_TYPE}
+    if not by_revision:
+        return []
+    return [
+        replace(artifact, uri=msgspec.msgpack.decode(item.value, type=Release).uri, custom={MANIFEST: {}})
+        async for page in db.scan_prefix(db.keys.releases, await db.revision())
+        for item in page
+        if (artifact := by_revision.get(item.mod_revision)) is not None
+    ]
+
+
 async def describe_remains(db: Database, purged: Sequence[Artifact], *, are_files_kept: bool) -> list[str]:
     """Say where the content of purged artifacts, given as they were before, may still be."""
     remains = []
@@ -50,3 +70,11 @@ async def describe_remains(db: Database, purged: Sequence[Artifact], *, are_file
         elif are_files_kept:
             remains.append(f"{location}, until `synod md gc`")
     return [*remains, *ALWAYS]
+
+
+def describe_cached_downloads() -> list[str]:
+    """Name the downloads in this machine's cache. A repeated purge has no manifest by which to find its own."""
+    from synod.datasets.content.cache import default_cache_directory
+
+    downloads = default_cache_directory() / "downloads"
+    return [f"any download of it in {downloads}, until you delete it"] if any(downloads.glob("[!.]*")) else []

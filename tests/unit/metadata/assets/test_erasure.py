@@ -79,3 +79,15 @@ def test_a_repeated_purge_erases_what_an_earlier_release_has_left(md, version, m
     assert is_stored(md)
     assert md.purge(version).revision == purged.revision
     assert not is_stored(md)
+
+
+@pytest.mark.parametrize("killed_after", ["report", "version"])
+def test_a_repeated_purge_removes_the_files_that_an_interrupted_one_has_left(md, tmp_path, monkeypatch, killed_after):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", str(root := tmp_path / "root"))
+    (file := tmp_path / "t.bin").write_bytes(b"PLANTED")
+    version, other = (md.draft("dataset", name, data=file, publish="revision") for name in ("d", "other"))
+    findings = md.draft("annotation", "found", of=[version], data=file, properties={"made_by": "synod data check"})
+    for each in (md.archive(other), findings, *[md.archive(version)] * (killed_after == "version")):
+        md.purge(each, remove_files=False)
+    md.purge(version)
+    assert [path.as_uri() for path in root.rglob("*.bin")] == [other.uri]

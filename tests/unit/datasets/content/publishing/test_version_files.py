@@ -2,6 +2,7 @@
 
 import shutil
 
+import fsspec
 import pytest
 
 from synod.datasets.content import ContentError, WrongKey
@@ -9,6 +10,7 @@ from synod.filestore.sources import local_path
 from synod.metadata import InvalidValue, WrongState
 from synod.metadata.mlflow.api.entities import Dataset
 from synod.metadata.mlflow.api.mapping import dataset_fields
+from synod.metadata.model import now_ms
 from tests.support.file_names import contents, make
 
 JANUARY, FEBRUARY = b"id,zip\n1,10\n", b"id,zip\n2,20\n"
@@ -129,11 +131,37 @@ def test_the_secret_of_a_url_is_never_stored(md, web, form):
         lambda: md.put_artifact("Data", uri=url),
         lambda: md.update(plain, uri=url),
         lambda: declare_output(md, url),
+        lambda: md.relocate("s3://bucket/", url, force=True),
     ):
         with pytest.raises(InvalidValue, match="never stored") as refusal:
             store()
         assert "HIDDEN" not in str(refusal.value)
+    version = publish(md, url, properties={"source": url})
+    assert version.custom["source"] == url.replace("HIDDEN", "REDACTED")
+    md.update(md.draft("dataset", "d"), properties={"sources": [{"url": url}]})
+    md.package("p", [version], properties={"source": url})
     assert not any(b"HIDDEN" in item.key + item.value for item in md.store.range(""))
+
+
+def test_a_refused_publication_leaves_no_copy(md, tmp_path):
+    source = make(tmp_path / "s", {"a.bin": b"a"})
+    first = publish(md, source)
+    with pytest.raises(InvalidValue, match="not a split"):
+        md.draft("split", "d", data=source)
+    with pytest.raises(WrongState):
+        publish(md, source, of=[md.draft("dataset", "unpublished")])
+    assert list(stored(first).parent.iterdir()) == [stored(first)]
+    assert contents(stored(first)) == contents(source)
+
+
+def test_an_object_that_was_overwritten_in_a_bucket_is_not_reused(md, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", f"memory://{tmp_path.name}/")
+    source, bucket = make(tmp_path / "s", {"a.bin": b"right"}), fsspec.filesystem("memory")
+    first = publish(md, source)
+    while now_ms() <= first.create_time_ms:
+        pass
+    bucket.pipe(f"{first.uri}a.bin", b"wrong")
+    assert bucket.cat(f"{publish(md, source).uri}a.bin") == b"right"
 
 
 def test_an_inherited_format_leaves_out_no_new_rows(md, tmp_path):
@@ -164,7 +192,7 @@ def test_inherited_splits_leave_out_no_new_rows(md, tmp_path):
         (["a.csv"], "b.jsonl", "b.csv", "is a table"),
     ],
 )
-def test_added_files_must_fit_the_layout(md, tmp_path, old, misfit, fit, problem):
+def test_added_files_must_fit_the_layout(md, tmp_path, *, old, misfit, fit, problem):
     publish(md, make(tmp_path / "old", dict.fromkeys(old, JANUARY)))
     with pytest.raises(ContentError, match=problem):
         publish(md, make(tmp_path / "misfit", {misfit: FEBRUARY}), add=True)
