@@ -3,7 +3,8 @@
 * Events are ordered by their position in the file, as in Knossos. ``:time`` is ignored.
 * ``:ok`` took effect, ``:fail`` did not, and ``:info`` may take effect at any later time. So a failed compare-and-set
   says nothing about the register.
-* A process that is not a number, such as ``:nemesis``, is no client.
+* A process that is not a number, such as ``:nemesis``, is no client. If another one reads or writes, the history is
+  refused, because it might pass only without those operations.
 * The values of ``jepsen.independent`` are pairs of a key and a value. Registers hold only scalars here, so that a pair
   has no second reading.
 """
@@ -21,10 +22,11 @@ from .models import Value
 
 _LOGGER: Final = re.compile(r"\bjepsen\.(?:util|print)(?::|\s+-)?\s+(?=\d+(?:\s+:|\s*$))")
 """What precedes a client's event in a log. The same loggers print other messages too."""
-_NEMESIS: Final = re.compile(r"\s*:[\w-]+\s+:(?:invoke|info|ok|fail)\s")
+_NEMESIS: Final = re.compile(r"\s*(:[\w-]+)\s+:(?:invoke|info|ok|fail)\s+:?(\S*)")
 _EVENT: Final = re.compile(r"\s*(\d{1,18})\s+:(\w+)\s+:(\S+)\s+(\S[^\t]*)")
 """A process, a type, a function and a value. A tab separates an error from it."""
 
+_FUNCTIONS: Final = ("read", "write", "cas")
 _PROCESS, _TYPE, _FUNCTION, _VALUE, _KEY = map(Keyword, ("process", "type", "f", "value", "key"))
 
 
@@ -50,11 +52,12 @@ def _edn_events(text: str) -> Iterator[_Event]:
     for line, each in read_elements(text, unwrap=True):
         if not isinstance(each, Mapping) or not {_PROCESS, _TYPE} <= each.keys():
             raise HistoryError(line, "this is not an operation: a map with :process, :type, :f and :value")
+        kind, function = (spell(each.get(name)).removeprefix(":") for name in (_TYPE, _FUNCTION))
         if type(each[_PROCESS]) is not int:
+            _require_no_client(line, spell(each[_PROCESS]), function)
             continue
         if _KEY in each:
             raise HistoryError(line, "the field :key is not Jepsen's: write the :value as a pair of key and value")
-        kind, function = (spell(each.get(name)).removeprefix(":") for name in (_TYPE, _FUNCTION))
         yield _Event(line, each[_PROCESS], kind, function, each.get(_VALUE))
 
 
@@ -62,7 +65,10 @@ def _log_events(text: str) -> Iterator[_Event]:
     is_log, parse = bool(_LOGGER.search(text)), cache(lambda value: next(read_elements(value), (0, None))[1])
     for number, line in enumerate(text.split("\n"), 1):
         logger = _LOGGER.search(line) if is_log else None
-        if not logger and (is_log or not line.strip() or _NEMESIS.match(line)):
+        if not logger and (is_log or not line.strip()):
+            continue
+        if not logger and (other := _NEMESIS.match(line)):
+            _require_no_client(number, other[1], other[2])
             continue
         if not (event := _EVENT.match(line, logger.end() if logger else 0)):
             raise HistoryError(number, "this is not an event: a process, a type, a function and a value")
@@ -71,6 +77,13 @@ def _log_events(text: str) -> Iterator[_Event]:
         except HistoryError as error:
             raise HistoryError(number, error.message) from None
         yield _Event(number, int(event[1]), event[2], event[3], value)
+
+
+def _require_no_client(line: int, process: str, function: str) -> None:
+    if process != ":nemesis" and function in _FUNCTIONS:
+        raise HistoryError(
+            line, f"the process {process:.60} has a :{function}, but a client's process must be a number"
+        )
 
 
 def _to_history(events: Iterable[_Event], initial: Value) -> History:
@@ -114,7 +127,7 @@ def _arguments(event: _Event) -> tuple[str | None, dict[str, Value]]:
             raise HistoryError(event.line, "the value of a :cas must be [old new], or [key [old new]]")
         key, (old, new) = _split(event.value) if _is_pair(event.value[1]) else (None, event.value)
         return key, {"from": _scalar(old, event), "to": _scalar(new, event)}
-    if event.function not in {"read", "write"}:
+    if event.function not in _FUNCTIONS:
         raise HistoryError(event.line, f"a register has :read, :write and :cas, but no :{event.function}")
     key, value = _split(event.value)
     return key, {"value": _scalar(value, event)} if event.function == "write" else {}
@@ -129,6 +142,10 @@ def _outcome(event: _Event, earlier: tuple[_Event, Invoke] | None, time: int) ->
     if event.type != "ok":
         return Fail(id=call.id, time=time) if event.type == "fail" else Unknown(id=call.id, time=time)
     if event.function != "read":
+        if event.value is not None and _arguments(event) != (call.key, call.arguments):
+            raise HistoryError(
+                event.line, f"this :{event.function} and its invocation on line {earlier[0].line} differ"
+            )
         return Ok(id=call.id, time=time, result={"succeeded": True} if event.function == "cas" else {})
     key, value = _split(event.value)
     if key != call.key:

@@ -61,6 +61,7 @@ def test_registers_can_begin_with_a_value():
         ("1 ok read 1", "has invoked no :read"),
         ("0 invoke write 2", "has not completed line 2"),
         ("0 done write 1", "the type is :done"),
+        ("0 ok write 2", "its invocation on line 2 differ"),
         ("1 invoke append 1", "no :append"),
         ("1 invoke cas 1", r"must be \[old new\]"),
         ("1 invoke write [1 2]", "names a key"),
@@ -72,6 +73,12 @@ def test_registers_can_begin_with_a_value():
 def test_a_line_that_cannot_be_read_is_named(layout, third, message):
     with pytest.raises(HistoryError, match=f"^line 3: .*{message}"):
         parse_history(spell(f"5 invoke read nil; 0 invoke write 1; {third}; 0 ok write 1", layout))
+
+
+@pytest.mark.parametrize("layout", ["maps", "text"])
+def test_a_client_without_a_number_is_not_left_out(layout):
+    with pytest.raises(HistoryError, match=r"^line 3: .*must be a number"):
+        parse_history(spell(f"{done(0, 'write', '1')}; {done(':a', 'read', '2')}", layout))
 
 
 @pytest.mark.parametrize("layout", ["maps", "vector", "text", "old log"])
