@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 ByColumn = Mapping[str | None, float]
 """Limits by the name of a column. That of None holds for the other columns."""
+
+_UNCHECKED: Final = "so it may exceed its limit"
 
 
 class Limits(NamedTuple):
@@ -72,27 +74,35 @@ def require_columns(limits: Limits, found: Diff) -> None:
             raise click.UsageError(printable(f"{problem}. Nothing was recorded"))
 
 
-def check_limits(limits: Limits, found: Diff) -> Check | None:
-    """Report on standard error, and return the result of all limits as one check. Return None if there is no limit."""
+def check_limits(limits: Limits, found: Diff, earlier: str) -> list[Check]:
+    """Report on standard error, and return a check for each flag.
+
+    Its name tells the flag and the ``earlier`` version, so that another comparison never replaces its result.
+    """
     from synod.datasets.checks.results import Check, name_in_split
 
-    if not (limits.drift or limits.missing_increase or limits.row_change is not None):
-        return None
-    exceeded = [*_exceeded_rows(limits, found), *_exceeded_drift(limits, found), *_exceeded_missing(limits, found)]
-    unchecked = list(_unchecked(limits, found))
-    for line in _notes(limits, found):
+    results: dict[str, tuple[list[str], list[str]]] = {}
+    if limits.row_change is not None:
+        results["row change"] = [*_exceeded_rows(limits, found)], []
+    if limits.drift:
+        results["drift"] = [*_exceeded_drift(limits, found)], [*_unchecked_drift(limits, found)]
+    if limits.missing_increase:
+        results["missing increase"] = [*_exceeded_missing(limits, found)], [*_unchecked_missing(limits, found)]
+    lines = [f"Limit exceeded: {line}" for exceeded, _ in results.values() for line in exceeded]
+    lines += [f"Error: {line}" for _, unchecked in results.values() for line in unchecked]
+    for line in (*_notes(limits, found), *(lines or ["No limit is exceeded."])) if results else ():
         click.echo(printable(line), err=True)
-    for line in exceeded:
-        click.echo(printable(f"Limit exceeded: {line}"), err=True)
-    for line in unchecked:
-        click.echo(printable(f"Error: {line}"), err=True)
-    if not (exceeded or unchecked):
-        click.echo("No limit is exceeded.", err=True)
     splits = found.split if found.split_before is None else f"{found.split_before} to {found.split}"
-    name, rows = name_in_split("diff limits", splits), found.counts[1]
-    if unchecked and not exceeded:
-        return Check(name=name, result="undecided", rows=rows)
-    return Check(name=name, result="failed" if exceeded else "passed", violations=len(exceeded), rows=rows)
+    checks = []
+    for kind, (exceeded, unchecked) in results.items():
+        name, rows = name_in_split(f"{kind} from {earlier}", splits), found.counts[1]
+        if unchecked and not exceeded:
+            checks.append(Check(name=name, result="undecided", rows=rows))
+        else:
+            checks.append(
+                Check(name=name, result="failed" if exceeded else "passed", violations=len(exceeded), rows=rows)
+            )
+    return checks
 
 
 def _drift_limit(limits: Limits, name: str, *, grows: bool = False) -> float:
@@ -127,9 +137,8 @@ def _exceeded_missing(limits: Limits, found: Diff) -> Iterator[str]:
             yield f"{name} was removed, so all of its values are missing. {_exemption('--max-missing-increase', name)}"
 
 
-def _unchecked(limits: Limits, found: Diff) -> Iterator[str]:
+def _unchecked_drift(limits: Limits, found: Diff) -> Iterator[str]:
     """Yield the limits that could not be checked. That for all columns leaves out those that never had a drift."""
-    advice = "so it may exceed its limit"
     unmeasured = [*found.columns_removed, *(name for name in found.columns_added if name in limits.drift)]
     for each in found.drift:
         has_lost_its_values = each.missing[0] < each.missing[1] == 1 or not all(found.counts)
@@ -138,11 +147,14 @@ def _unchecked(limits: Limits, found: Diff) -> Iterator[str]:
             unmeasured.append(each.name)
     for name in unmeasured:
         if _drift_limit(limits, name) < 1:
-            yield f"the drift of {name} cannot be measured, {advice}. {_exemption('--max-drift', name)}"
+            yield f"the drift of {name} cannot be measured, {_UNCHECKED}. {_exemption('--max-drift', name)}"
+
+
+def _unchecked_missing(limits: Limits, found: Diff) -> Iterator[str]:
     for name in found.columns_added:
         if limits.missing_increase.get(name, 1) < 1:
             exemption = _exemption("--max-missing-increase", name)
-            yield f"{name} is new, and has no earlier share of missing values, {advice}. {exemption}"
+            yield f"{name} is new, and has no earlier share of missing values, {_UNCHECKED}. {exemption}"
 
 
 def _exemption(flag: str, name: str) -> str:

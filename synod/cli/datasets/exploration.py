@@ -110,10 +110,10 @@ def diff(
         found = exploration.diff(old, new, key=key, examples=limit)
         require_columns(limits, found)
         _report(metadata, found, _diff_lines(found), record=record, as_json=as_json)
-    if check := check_limits(limits, found):
+    if checks := check_limits(limits, found, old.name):
         if record or not is_given("record"):  # a verdict holds no cell, so only --no-record leaves it out
-            record_checks(new, [check], connection, as_json=as_json)
-        exit_unless_passed([check])
+            record_checks(new, checks, connection, as_json=as_json)
+        exit_unless_passed(checks)
 
 
 def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, record: bool, as_json: bool) -> None:

@@ -280,6 +280,7 @@ def _run_gate(
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--violations")
     checks: list[Check] = []
     fields: dict[str, Any] = {}
+    report = None
     with table_errors(as_json=as_json):
         queries, lines = sql_checks.read_sql(rules.sql), _read_rules(rules.constraints)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json)
@@ -299,10 +300,15 @@ def _run_gate(
             fields |= sql_checks.report_fields(report, rules.limit)
             if not as_json:
                 click.echo("\n".join(sql_checks.report_lines(report, rules.limit)))
-    if as_json:
-        click.echo(json_text(fields | {"verdict": verdict_of(checks)}))
-    if record and not isinstance(source, str):
-        record_checks(source, checks, connection, as_json=as_json)
+    try:
+        if report is not None and rules.output:
+            with table_errors(as_json=as_json):
+                sql_checks.write_violations(report, rules.output)
+        if as_json:
+            click.echo(json_text(fields | {"verdict": verdict_of(checks)}))
+    finally:  # a file that cannot be written must not leave the earlier verdict in place
+        if record and not isinstance(source, str):
+            record_checks(source, checks, connection, as_json=as_json)
     if is_gate:
         exit_unless_passed(checks)
 

@@ -45,7 +45,7 @@ def run_sql(
     limit: int,
     output: Path | None,
 ) -> Report:
-    """Check a version or a file, and write all offending rows to ``output``. A file needs no store for itself."""
+    """Check a version or a file, and keep all offending rows if there is an ``output``. A file needs no store."""
     with extra("data"):
         from synod.datasets.checks.runner import run_queries
         from synod.datasets.content import ReadOptions
@@ -60,11 +60,13 @@ def run_sql(
         # The types are declared afterwards, so that a cell which misses one is a violation, and no error.
         source = _open_file(source, replace(options, types={}))
         options = ReadOptions(types=options.types)
-    report = run_queries(source, queries, open_version, examples=None if output else limit, options=options)
-    if output:
-        protect_labels(output)
-        write_table(_offending_rows(report, is_csv=output.suffix.lower() == ".csv"), output)
-    return report
+    return run_queries(source, queries, open_version, examples=None if output else limit, options=options)
+
+
+def write_violations(report: Report, output: Path) -> None:
+    """Write the offending rows of all checks."""
+    protect_labels(output)
+    write_table(_offending_rows(report, is_csv=output.suffix.lower() == ".csv"), output)
 
 
 def _open_file(location: str, options: ReadOptions) -> Data:
@@ -94,9 +96,10 @@ def _offending_rows(report: Report, *, is_csv: bool) -> Any:
             table = each.examples.add_column(0, CHECK_COLUMN, pa.repeat(each.name, len(each.examples)))
             tables.append(table.rename_columns(_distinct_names(table.column_names)))
     types = Counter(name for name, _ in {(field.name, field.type) for table in tables for field in table.schema})
+    plain = pa.types.is_string, pa.types.is_primitive, pa.types.is_decimal
 
     def convert(name: str, cells: Any) -> Any:
-        if types[name] > 1 or (is_csv and (pa.types.is_nested(cells.type) or pa.types.is_interval(cells.type))):
+        if types[name] > 1 or (is_csv and not any(test(cells.type) for test in plain)):
             cells = pa.array([None if each is None else str(each) for each in cells.to_pylist()], pa.string())
         return _without_formulas(cells) if is_csv and cells.type == pa.string() else cells
 

@@ -3,7 +3,7 @@
 Missing values are counted in all rows, and the distances are those of a random sample of the others. A column has up
 to three *views*, and the one that has moved furthest counts. Numbers are seen with and without their zeros, or rare
 amounts could grow tenfold unnoticed, and text such as ``5 kg`` also by its unit. Other text is seen by its values and
-by their lengths, or free text could not drift.
+by their lengths, or free text could not drift. If the sample is too small to repeat its values, all rows are counted.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -20,6 +21,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from synod.datasets.content.tables.values import is_narrow_float, shown_numbers
+from synod.datasets.exploration.category_counts import count_categories
 from synod.datasets.exploration.column_groups import column_groups
 from synod.datasets.exploration.distances import Distance, kolmogorov_smirnov, total_variation
 from synod.datasets.exploration.results import DRIFT_MIN, ColumnDrift
@@ -43,6 +45,8 @@ _AMOUNT: Final = r"^[$€£¥]? ?(?P<number>[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?
 _THOUSANDS: Final = r"^\D*\d{1,3}(,\d{3})+(\.\d*)?\D*$"
 _SECONDS_END: Final = len("YYYY-MM-DD HH:MM:SS")
 
+_CountAll: TypeAlias = Callable[[], NDArray[np.int64]]
+
 
 class _Cells(NamedTuple):
     """A sample of the values of a column in one version."""
@@ -54,6 +58,8 @@ class _Cells(NamedTuple):
     missing_share: float
     placeholder_share: float
     """The share of text such as ``NA``, which is missing only among amounts and dates, or if there is nothing else."""
+    is_complete: bool
+    """True if the sample has all values."""
 
 
 class _Reservoir:
@@ -97,7 +103,8 @@ class _Reservoir:
         """Return the sample."""
         chosen, rows = self._chosen(), max(self._rows, 1)
         lengths = np.asarray(chosen["length"]) if self._kind == pa.string() else np.zeros(0)
-        return _Cells(chosen["value"].combine_chunks(), lengths, self._missing / rows, self._placeholders / rows)
+        values = chosen["value"].combine_chunks()
+        return _Cells(values, lengths, self._missing / rows, self._placeholders / rows, is_complete=self._share >= 1)
 
 
 class _View(NamedTuple):
@@ -117,7 +124,8 @@ def measure_drift(
         for name, before, after in zip(group, *samples, strict=True):
             grows = name in growing or _holds_times(after.values)
             has_zone = any(getattr(each.schema.field(name).type, "tz", None) for each in (old, new))
-            found.append(_compare(name, before, after, level, grows=grows, zone=" UTC" if has_zone else ""))
+            zone, count_all = " UTC" if has_zone else "", partial(count_categories, space, old, new, name)
+            found.append(_compare(name, before, after, level, count_all, grows=grows, zone=zone))
     return tuple(sorted(found, key=lambda each: -(each.distance or 0) if each.has_drifted else 0))
 
 
@@ -151,7 +159,9 @@ def _holds_times(values: Any) -> bool:
     return _is_instant(values.type) or 2 * sum(split_date(each) is not None for each in first) > len(first)
 
 
-def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: bool, zone: str) -> ColumnDrift:
+def _compare(
+    name: str, before: _Cells, after: _Cells, level: float, count_all: _CountAll, *, grows: bool, zone: str
+) -> ColumnDrift:
     missing = before.missing_share, after.missing_share
     if not len(before.values) or not len(after.values):
         return ColumnDrift(name=name, distance=None, missing=missing, grows=grows)
@@ -159,7 +169,7 @@ def _compare(name: str, before: _Cells, after: _Cells, level: float, *, grows: b
     with_placeholders = missing[0] + before.placeholder_share, missing[1] + after.placeholder_share
     if views or math.isclose(max(with_placeholders), 1):
         missing = with_placeholders
-    views = views or list(_text_views(before, after, level))
+    views = views or [*_text_views(before, after, level), *_unsampled_views(before, after, level, count_all)]
     significant = [each for each in views if each.distance.value > each.distance.noise]
     view = max(significant, key=lambda each: each.distance.value, default=views[0])
     summary, shares = view.describe() if significant else ("", ())
@@ -191,6 +201,20 @@ def _text_views(before: _Cells, after: _Cells, level: float) -> Iterator[_View]:
         # Lengths also move when one category replaces another, and then the categories say more.
         is_explained = values.distance.value >= EXPLAINED_SHARE_MIN * lengths.distance.value
         yield lengths._replace(describe=values.describe) if is_explained else lengths
+
+
+def _unsampled_views(before: _Cells, after: _Cells, level: float, count_all: _CountAll) -> Iterator[_View]:
+    """Yield nothing unless enough values occur once in a sample that they could hide a drift."""
+    if not before.values.type == after.values.type == pa.string():
+        return
+    sampled = (
+        np.asarray(each.values.value_counts().field("counts")) for each in (before, after) if not each.is_complete
+    )
+    if any((counts == 1).sum() > DRIFT_MIN * counts.sum() for counts in sampled):
+        old, new = count_all()
+        lost, added = old[new == 0].sum() / old.sum(), new[old == 0].sum() / new.sum()
+        summary = f"{lost:.0%} of the rows had values that are gone, and {added:.0%} have new ones"
+        yield _View(total_variation(old, new, level), lambda: (summary, ()))
 
 
 def _without_placeholders(text: Any) -> Any:

@@ -18,6 +18,8 @@ QUERIES = {
     "ok": "FROM data WHERE age > 200",
     "adults": "FROM data WHERE age < 18",
     "unique": "SELECT id::VARCHAR AS id, count(*) AS n FROM data GROUP BY id HAVING n > 1",
+    "odd": r"SELECT '=a'::ENUM('=a') AS e, '=b\xFF'::BLOB AS b",
+    "union": "SELECT union_value(a := 1)",
     "broken": "FROM data WHERE name::INT > 0",
 }
 
@@ -81,6 +83,16 @@ def test_all_offending_rows_are_written(check):
     assert pd.read_parquet("bad.parquet").values.tolist() == [["adults", 1, "=Planted()", -5]]
     check("ok", "--violations", "bad.csv", status=0)
     assert pd.read_csv("bad.csv").empty
+
+
+def test_bytes_and_enums_are_written_to_csv_as_harmless_text(check):
+    check("odd", "--violations", "bad.csv", status=7)
+    assert pd.read_csv("bad.csv").values.tolist() == [["odd", "'=a", r"b'=b\xff'"]]
+
+
+def test_a_verdict_is_recorded_although_its_rows_cannot_be_written(check):
+    assert "failed" in check("union", "--violations", "bad.parquet", status=1)
+    assert json.loads(md("show", "t@1.0.0", "--json"))["checks"][0]["result"] == "failed"
 
 
 def test_constraints_are_one_check_that_is_named_after_their_file(check):

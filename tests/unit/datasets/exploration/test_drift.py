@@ -10,7 +10,8 @@ import pytest
 
 from replica.client import connect
 from synod.cli.datasets.diff_limits import Limits, check_limits
-from synod.datasets.exploration import diff, drift, record
+from synod.datasets.checks.results import verdict_of
+from synod.datasets.exploration import category_counts, diff, drift, record
 from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
 from synod.metadata import Metadata
 from tests.support.docs import DOCS
@@ -43,6 +44,17 @@ def test_chance_seldom_exceeds_the_noise():
             d.value > d.noise for d in (kolmogorov_smirnov(*np.sort(halves), 0.05), total_variation(*counts, 0.05))
         ]
     assert alarms.max() <= 15
+
+
+@pytest.mark.parametrize("categories_max", [10_000, 1_000])
+def test_categories_too_small_to_repeat_in_a_sample_are_counted_in_all_rows(directory, monkeypatch, categories_max):
+    monkeypatch.setattr(drift, "SAMPLE_ROWS", 300)
+    monkeypatch.setattr(category_counts, "CATEGORIES_MAX", categories_max)
+    draws = np.random.default_rng(0).integers(1000, 3000, (2, 8000))
+    before, same, replaced = ([f"{letter}{n}" for n in draws[row]] for letter, row in (("a", 0), ("a", 1), ("b", 1)))
+    assert compare(directory, before, replaced).distance > 0.8
+    assert not compare(directory, before, same).has_drifted
+    assert not compare(directory, *([f"a{n:05}" for n in range(rows)] for rows in (3000, 6000))).has_drifted
 
 
 KINDS = {
@@ -123,13 +135,14 @@ def test_placeholders_among_amounts_and_dates_are_missing(directory, spelling):
 @pytest.mark.parametrize(("before", "after"), [(SPREAD, [[each] for each in SPREAD]), (SPREAD[:0], SPREAD)])
 def test_a_limit_does_not_pass_values_that_had_nothing_to_be_compared_with(directory, capsys, before, after):
     found = diff(directory({"t.parquet": {"x": before}}), directory({"t.parquet": {"x": after}}))
-    assert check_limits(Limits({None: 0.2}, {}, None), found).result == "undecided"
+    assert verdict_of(check_limits(Limits({None: 0.2}, {}, None), found, "t@1")) == "undecided"
     assert "the drift of x cannot be measured" in capsys.readouterr().err
 
 
 def test_a_limit_that_cannot_be_checked_names_the_flag_that_exempts_the_column(directory, capsys):
     found = diff(*(directory({"t.parquet": {"x": SPREAD, name: SPREAD}}) for name in ("wind speed", "wind")))
-    assert check_limits(Limits({None: 0.2}, {None: 0.1, "wind": 0.1}, None), found).result == "failed"
+    limits = Limits({None: 0.2}, {None: 0.1, "wind": 0.1}, None)
+    assert [each.result for each in check_limits(limits, found, "t@1")] == ["undecided", "failed"]
     said = capsys.readouterr().err
     for flag in (
         "--max-drift 'wind speed=1'",
@@ -138,7 +151,7 @@ def test_a_limit_that_cannot_be_checked_names_the_flag_that_exempts_the_column(d
     ):
         assert f"pass {flag}\n" in said
     exempt = Limits({None: 0.2, "wind speed": 1}, {None: 0.1, "wind speed": 1, "wind": 1}, None)
-    assert check_limits(exempt, found).result == "passed"
+    assert verdict_of(check_limits(exempt, found, "t@1")) == "passed"
 
 
 @pytest.mark.heavy
@@ -221,4 +234,15 @@ def test_two_splits_are_compared_and_their_limits_are_a_check(run, tmp_path):
     run("diff", "d", "d", "--split", "test", "--max-drift", "0.3", "--no-record")
     with connect(f"file:{tmp_path / 'store'}") as store:
         (check,) = Metadata(store).checks("d@1.0.0")
-    assert (check.name, check.result, check.violations) == ("diff limits (train to test)", "failed", 1)
+    assert (check.name, check.result, check.violations) == ("drift from d@1.0.0 (train to test)", "failed", 1)
+
+
+def test_another_limit_or_baseline_does_not_replace_a_failed_check(run, tmp_path):
+    for rows in ("1\n", "1\n2\n", "1\n3\n"):
+        (tmp_path / "t.csv").write_text(f"x\n{rows}")
+        run("publish", "d", tmp_path / "t.csv", "--copy")
+    run("diff", "d@1.0.0", "d@latest", "--max-row-change", "0.1", status=7)
+    run("diff", "d@1.0.0", "d@latest", "--max-drift", "0.9")
+    run("diff", "d@1.1.0", "d@latest", "--max-row-change", "0.1")
+    with connect(f"file:{tmp_path / 'store'}") as store:
+        assert [each.result for each in Metadata(store).checks("d@1.2.0")] == ["failed", "passed", "passed"]
