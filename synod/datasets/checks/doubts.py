@@ -16,9 +16,11 @@ from synod.datasets.content.tables.text_values import (
     TextSurvey,
     compares_in_utc,
     find_placeholders,
+    may_be_respelt,
     no_order,
     open_placeholders,
     parse_iso,
+    require_one_spelling,
     require_text_order,
     survey_constant,
     survey_text,
@@ -30,7 +32,7 @@ _SHORT_YEAR_FIRST: Final = r"^\s*\d{1,3}[-/\\ ]\d\d?[-/\\ ]\d\d?($|\D)"
 
 
 def resolve_text(syntax: Syntax, table: TableName, relation: Relation) -> dict[str, Any]:
-    """Return the columns of ISO text that a query orders, as the times that it must see in their place.
+    """Return the columns of ISO text that a query compares, as the times that it must see in their place.
 
     Raises:
         Undecidable: the answer depends on the order of other text with digits, on a spelled null, or on a century.
@@ -42,7 +44,7 @@ def resolve_text(syntax: Syntax, table: TableName, relation: Relation) -> dict[s
         cells = relation.column(name)
         if len(short := cells.filter(pc.match_substring_regex(cells, _SHORT_YEAR_FIRST))):
             raise no_order(relation.column_type(name), TextSurvey(UNORDERED, short[0].as_py()), "a date")
-    times = _resolve_order(ordered, table, relation)
+    times = _resolve_order(ordered, table, relation) | _resolve_equality(syntax.equated, table, relation)
     named = _columns(syntax.beside_texts, table, relation)
     for name in _undeclared_text(syntax.tested_for_null, table, relation):
         if name not in times and (
@@ -67,8 +69,25 @@ def _resolve_order(ordered: Uses, table: TableName, relation: Relation) -> dict[
         if not survey.is_time:
             for bound in sorted(unedited.get(name, ())):
                 require_text_order(column, survey, survey_constant(bound))
+            if column.is_spelt and (placeholders := find_placeholders(cells.chunks)):
+                raise open_placeholders(column, placeholders)
         elif name in unedited:
             times[name] = parse_iso(cells, survey, in_utc=compares_in_utc(column, survey))
+    return times
+
+
+def _resolve_equality(equated: Uses, table: TableName, relation: Relation) -> dict[str, Any]:
+    """A cell may spell a date or a number of the query in another way, as 1/2/2024 may spell 2024-01-02."""
+    uses = {use: texts for use, texts in equated.items() if texts and not use.is_edited}
+    texts, times = _columns(uses, table, relation), {}
+    for name in _undeclared_text(uses, table, relation):
+        cells, column = relation.column(name), relation.column_type(name)
+        if values := [each for each in sorted(texts[name]) if may_be_respelt(each, numbers=column.is_spelt)]:
+            survey = survey_text(cells.chunks)
+            if survey.is_time and any(survey_constant(each).kind == survey.kind for each in values):
+                times[name] = parse_iso(cells, survey, in_utc=compares_in_utc(column, survey))
+            else:
+                require_one_spelling(column, cells.chunks, values)
     return times
 
 

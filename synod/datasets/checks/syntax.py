@@ -22,6 +22,9 @@ _ORDER_OPERATORS: Final = frozenset(
     f"COMPARE_{name}"
     for name in ("LESSTHAN", "LESSTHANOREQUALTO", "GREATERTHAN", "GREATERTHANOREQUALTO", "BETWEEN", "NOT_BETWEEN")
 )
+_EQUALITY_OPERATORS: Final = frozenset(
+    f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN", "DISTINCT_FROM", "NOT_DISTINCT_FROM")
+)
 _ORDER_FUNCTIONS: Final = frozenset(
     {"min", "max", "least", "greatest", "median", "quantile", "quantile_disc", "list_min", "list_max"}
     | {f"{kind}_{verb}" for kind in ("list", "array") for verb in ("sort", "reverse_sort", "grade_up")}
@@ -118,6 +121,11 @@ class Syntax:
     def ordered(self) -> Uses:
         """The columns whose order decides which rows it selects, each with the texts that bound it."""
         return self._uses(map(_ordered_operands, self._nodes))
+
+    @property
+    def equated(self) -> Uses:
+        """The columns that it tests for equality, each with the texts that they may equal."""
+        return self._uses(_operands(node) for node in self._nodes if str(node.get("type")) in _EQUALITY_OPERATORS)
 
     @property
     def tested_for_null(self) -> Uses:

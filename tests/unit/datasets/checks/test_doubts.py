@@ -131,6 +131,12 @@ def test_text_is_not_compared_with_another_kind_of_value(check, cells, condition
     assert "--type" in check(f"FROM data WHERE {condition}", {"x": cells}).reason
 
 
+def test_a_spelled_missing_value_is_not_ordered_as_a_word(md, table):
+    data, query = table("t.csv", "n,month\n1,2024-01\n2,NA\n"), Query("q", "FROM data WHERE month > '2024-06'")
+    assert "--missing NA" in run_queries(data, [query], md.open, examples=0).checks[0].reason
+    assert run_queries(data, [query], md.open, examples=0, options=ReadOptions(missing=("NA",)))
+
+
 def test_a_query_in_quotes_is_refused(check):
     assert "query_table" in check("FROM data WHERE n IN (SELECT n FROM query_table('data') WHERE #2 > '9')").reason
 

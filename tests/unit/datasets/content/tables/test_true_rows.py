@@ -9,7 +9,10 @@ from random import Random
 
 import pytest
 
+from synod.datasets.checks.queries import Query
+from synod.datasets.checks.runner import run_queries
 from synod.datasets.content import ContentError
+from synod.datasets.content.options import read_options
 from synod.datasets.detection import read_table
 from synod.datasets.detection.constraints import parse
 from synod.datasets.detection.gate import check_constraints
@@ -30,15 +33,30 @@ def filtered(data, terms):
         return REFUSED
 
 
+def in_sql(terms):
+    ((name, relation, value),) = terms
+    constant = f"({', '.join(map(repr, value))})" if relation == "in" else repr(value)
+    return f"SELECT n FROM data WHERE {name} {'IS NULL' if value is None else f'{relation} {constant}'} ORDER BY n"
+
+
+def queried(data, terms, options):
+    queries = [Query(str(number), in_sql(each)) for number, each in enumerate(terms)]
+    checks = run_queries(data, queries, None, examples=None, options=read_options(options)).checks
+    for each, check in zip(terms, checks[-len(terms) :], strict=True):
+        rows = check.examples["n"].to_pylist() if check.violations else []
+        yield str(each), REFUSED if check.result == "undecided" else rows
+
+
 def gated(rules, violations):
     found = {each.constraint: REFUSED if isinstance(each, Undecided) else list(each.rows) for each in violations}
     return {rule: [] for rule in rules} | found
 
 
 def answers(data, path, options, terms, rules):
-    """Yield each question with its answer, from the version and from the file, by the gate and by the detector."""
+    """Yield each question with its answer, from the version and from the file, by the gates and by the detector."""
     for each in terms:
         yield str(each), filtered(data.with_options(options), each)
+    yield from queried(data, terms, options)
     for source in (data, str(path)):
         yield from gated(rules, check_constraints(source, rules, options).violations).items()
         table = read_table(source, options)
