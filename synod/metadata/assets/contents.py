@@ -35,7 +35,6 @@ from synod.metadata.storage.keys import EdgeCode
 if TYPE_CHECKING:
     from synod.datasets.content import Cache, Data, ReadOptions
     from synod.datasets.content.publishing.version_files import LastVersion
-    from synod.metadata.storage.file_storage import StoredDirectory
 
 _log = logging.getLogger("synod.datasets")
 
@@ -139,17 +138,14 @@ class ContentStore:
             from synod.datasets.content.manifest import MANIFEST
             from synod.datasets.content.publishing.inheritance import Predecessor
             from synod.datasets.content.publishing.publisher import key_of, write
-        from synod.metadata.storage.file_storage import StoredDirectory
 
         parts = [id_of(each) for each in of]
         path = os.fspath(data) if isinstance(data, str | os.PathLike) else None
         inherit = True if add and inherit is None else inherit
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
-        upload = None
         if managed := await self._is_copied(path, uri, copy, add=add):
             top, storage_options = await self._data_location(storage_options)
-            directory = upload_directory(store, "data", f"d-{uuid.uuid4().hex}")
-            upload, uri = StoredDirectory(to_location(top), directory, storage_options), f"{top}{directory}/"
+            uri = f"{top}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         needs_latest = inherit is not False or (managed and path is not None)
@@ -163,7 +159,7 @@ class ContentStore:
                 columns, unique = previous.manifest.key, unique and previous.manifest.unique
         explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
         check = partial(previous.check_rows, own_options, is_addition=add) if inherit else None
-        async with _discarding(upload, Exception):
+        async with self._discarding(uri if managed else "", storage_options):
             with explain_errors, self._progress_bar(f"uploading {name}") as progress:
                 store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
                 location, found, manifest = await asyncio.to_thread(
@@ -173,16 +169,29 @@ class ContentStore:
             await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=has_key)
             if inherit:
                 await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
-        fields = {
-            "uri": location,
-            "digest": found,
-            "properties": {**(properties or {}), MANIFEST: manifest.as_property()},
-        }
-        async with _discarding(upload, MetadataError):
+            content = {**(properties or {}), MANIFEST: manifest.as_property()}
+            fields: dict[str, Any] = {"uri": location, "digest": found, "properties": content}
             draft = await self._assets.create_draft(
                 kind, name, parts, register=managed, publish=publish, extends=asset if add else None, **fields
             )
         return await self._note_run(draft)
+
+    @asynccontextmanager
+    async def _discarding(self, upload: str, storage_options: Mapping[str, Any] | None) -> AsyncIterator[None]:
+        """Remove a new upload, if there is one, after a refusal. No purge would find those cells."""
+        from synod.filestore.errors import ContentError, Unavailable
+        from synod.metadata.storage.file_storage import StoredDirectory
+
+        try:
+            yield
+        except (ContentError, MetadataError) as error:
+            if (path := parse_path(upload)) is not None and not isinstance(error, Unavailable):
+                directory = StoredDirectory(path.root, path.directory, storage_options)
+                with suppress(SynodError, ContentError, OSError):  # left to `gc`
+                    if (files := await asyncio.to_thread(directory.files)) and await self._writer.files.abandon(path):
+                        await asyncio.to_thread(directory.remove, files, lambda: None)
+                        await asyncio.to_thread(directory.remove_empty_directories)
+            raise
 
     async def _is_copied(self, path: str | None, uri: str, copy: bool | None, *, add: bool) -> bool:
         """Return True if the store keeps the data at a path or URI, or a frame for None. Raises `InvalidValue`."""
@@ -282,24 +291,6 @@ class ContentStore:
             _log.warning(
                 "the data go to %s, which SYNOD_HOME does not move. Set %s to choose a place", location, variable
             )
-
-
-@asynccontextmanager
-async def _discarding(upload: StoredDirectory | None, failure: type[Exception]) -> AsyncIterator[None]:
-    """Remove a new upload after a failure that leaves it without a version, since no purge would find those cells."""
-    from synod.filestore.errors import ContentError, Unavailable
-
-    def remove(directory: StoredDirectory) -> None:
-        with suppress(ContentError, OSError):  # left to `gc`
-            directory.remove(directory.files(), lambda: None)
-            directory.remove_empty_directories()
-
-    try:
-        yield
-    except failure as error:
-        if upload is not None and not isinstance(error, Unavailable):
-            await asyncio.to_thread(remove, upload)
-        raise
 
 
 def _require_no_data_arguments(*, copy: bool | None, add: bool, inherit: bool | None, options: Any, key: Any) -> None:

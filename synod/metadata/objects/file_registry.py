@@ -34,6 +34,9 @@ PIN_TTL_S: Final = 60.0
 MANIFEST: Final = "synod.content"
 """The property that `synod.datasets.content.manifest` defines. That package is imported only to transfer files."""
 
+UNREGISTERED: Final = b"u"
+"""The condemnation of an upload that was never registered; any other is empty."""
+
 
 class Content(msgspec.Struct, frozen=True, array_like=True):
     """What a manifest says of a file."""
@@ -103,6 +106,18 @@ class FileRegistry:
             manifest.get("external", {}).get("name", ""),
         )
         txn.put(self._keys.registration(path), encode(registration))
+
+    async def abandon(self, path: FilePath) -> bool:
+        """Condemn an upload that no artifact has got, so that its files may be removed. Return False if one has."""
+
+        async def build(txn: TransactionBuilder) -> bool:
+            for prefix in self._keys.file_records_of(path.group):
+                if await txn.get_prefix(prefix):
+                    return False
+            txn.put(self._keys.condemnation(path.group), UNREGISTERED)
+            return True
+
+        return await self._db.transact(None, build, reading=True)
 
     async def require_available(self, txn: TransactionBuilder, uri: str) -> None:
         """Require that the files at a URI are not condemned. Raises `WrongState`, or `Overloaded` if that will pass."""

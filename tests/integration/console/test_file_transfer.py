@@ -593,6 +593,9 @@ def test_a_console_copies_the_unchanged_files_of_a_data_set(site, monkeypatch, i
     md.draft("dataset", "d", data=site.write("c.png", b"c"), add=True, publish="revision")
     assert [site.count(*each) for each in (("PUT", "copy"), ("PUT", "content"), ("GET", "content"))] == [2, 1, 0]
     md.purge(md.archive(first))
+    with pytest.raises(InvalidArgument, match="not a split"):
+        md.draft("split", "d", data=site.directory / "old")
+    assert site.count("DELETE", "content") == 2 * len(files)
     assert contents(site.download("d")) == files | {"c.png": b"c"}
 
 

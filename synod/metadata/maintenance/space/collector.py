@@ -26,7 +26,7 @@ from synod.metadata.maintenance.space.adoptions import Adoptions
 from synod.metadata.maintenance.space.garbage import FileGroup, Garbage
 from synod.metadata.maintenance.space.reports import Deletion, Progress, Reason, Size, ignore_progress
 from synod.metadata.model import Artifact
-from synod.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
+from synod.metadata.objects.file_registry import UNREGISTERED, Release, has_brought, path_of, reference_of
 from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.file_access import StoreAccess, is_in_roots
 from synod.metadata.storage.file_paths import PARENTS, FilePath, parse_path
@@ -41,9 +41,6 @@ GROUPS_IN_FLIGHT: Final = 32
 DELETES_MAX: Final = OPERATIONS_MAX - 2
 LOCK_TTL_S: Final = 30.0
 ERRORS_MAX: Final = 20
-
-_UNREGISTERED: Final = b"u"
-"""The condemnation of an upload that was never registered; any other is empty."""
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,7 +148,7 @@ class FileCollector:
     async def _collect(self, group: FileGroup, condemnation: KeyValue | None) -> None:
         garbage = list(group.garbage())
         # What is left of a registered upload after its removal is not Synod's.
-        unregistered = group.is_unknown and (condemnation is None or condemnation.value == _UNREGISTERED)
+        unregistered = group.is_unknown and (condemnation is None or condemnation.value == UNREGISTERED)
         if self._survey is not None and unregistered and group.id in self._survey.unregistered:
             garbage = [self._survey.unregistered[group.id]]
         if not (garbage := [entry for entry in garbage if self._is_candidate(entry)]):
@@ -273,7 +270,7 @@ class FileCollector:
         """Condemn a group, and return the revision; 0 if its records have changed or another collector has it."""
         if earlier is not None:
             return 0 if earlier.lease else earlier.mod_revision
-        key, value = self._keys.condemnation(group.id), _UNREGISTERED if group.is_unknown else b""
+        key, value = self._keys.condemnation(group.id), UNREGISTERED if group.is_unknown else b""
         prefixes = (key, self._keys.pins, self._keys.references_of(PARENTS), *self._keys.file_records_of(group.id))
         conditions = tuple(Unchanged(prefix, prefix_end(prefix), self._revision) for prefix in prefixes)
         try:
