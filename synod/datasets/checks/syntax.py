@@ -271,7 +271,8 @@ def _renamed_otherwise(node: _Node) -> Iterator[tuple[str, _Node]]:
     yield from ((each["key"], each["value"]) for each in node.get("replace_list", ()))
     yield from ((each["value"], _reference(each["key"]["column"])) for each in node.get("rename_list", ()))
     if node.get("type") == "PIVOT":
-        yield from product(node.get("unpivot_names", ()), (each for each in _walk(node["pivots"]) if "class" in each))
+        columns = [each for each in _walk(node["pivots"]) if "class" in each]  # none in DuckDB 1.2
+        yield from product(node.get("unpivot_names", ()), columns or [_STAR])
     arguments = _operands(node) if _function(node) else []
     for function in (each for each in arguments if each["class"] == "LAMBDA"):
         names = (each["column_names"][-1] for each in _walk(function["lhs"]) if "column_names" in each)

@@ -151,7 +151,7 @@ def test_a_short_year_needs_its_century(md):
 
 @pytest.mark.parametrize("offset", ["+02:00", "+0530", "+02"])
 def test_a_date_means_midnight_in_the_zone_of_iso_text(check, offset):
-    rows = {"x": [f"2024-01-01T23:30{offset}", f"2024-01-02T00:30{offset}", "NA"]}
+    rows = {"x": [f"2024-01-01T23:30:00{offset}", f"2024-01-02T00:30:00{offset}", "NA"]}
     assert check("FROM data WHERE x >= '2024-01-02'", rows).violations == 1
     assert check("FROM data WHERE try_cast(x AS TIMESTAMPTZ) >= '2024-01-02'", rows).violations == 1
 
