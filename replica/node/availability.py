@@ -49,6 +49,8 @@ class Availability:
         """Whether the last health check found no fault, and a leader or a quorum within reach."""
         self.is_last_resort = False
         """This replica is drained, but no other member serves clients. So it does not turn them away."""
+        self.serving_peer: int | None = None
+        """While this replica is drained: the member that it last found to serve clients."""
         self.on_set: Callable[[], None] = lambda: None
         """Called when a condition begins."""
         self.space: SpaceGuard | None = None

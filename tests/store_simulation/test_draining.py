@@ -61,3 +61,12 @@ async def test_a_drain_does_not_count_on_a_member_whose_disk_has_just_stalled():
         with pytest.raises(RpcError, match="no other member serves clients"):
             await last.admin("Drain")
         await store.put("key", "after")
+
+
+@pytest.mark.parametrize("protocol", ["multipaxos", "mencius", "epaxos"])
+@simulated
+async def test_a_client_that_knows_only_a_drained_replica_is_sent_to_one_that_serves(protocol):
+    cluster = await start_cluster(protocol=protocol)
+    await cluster.nodes[0].admin("Drain")
+    await cluster.connect(cluster.nodes[:1]).put("key", "value")
+    assert (await cluster.connect(cluster.nodes[1:]).get("key")).value == b"value"

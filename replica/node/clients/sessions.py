@@ -367,8 +367,10 @@ class Sessions:
         stream.ended = True
         rejection = wire.Rejection(code=code, definite=True, message=message)
         if code == wire.Code.UNAVAILABLE and stream.refusal is None and Condition.DRAINED in self._backend.availability:
-            # The client may know no other replica.
-            rejection.leader, rejection.leader_address = self._backend.leader(None)
+            # The client may know no other replica. Without a leader, any member that serves will do.
+            has_leader = self._backend.leader(None)[0]
+            hint = None if has_leader else self._backend.availability.serving_peer
+            rejection.leader, rejection.leader_address = self._backend.leader(hint)
             rejection.cluster = self._cluster
         stream.reject(rejection)
 

@@ -192,7 +192,7 @@ class Housekeeper:
         successor = await find_serving_peer(engine, self._links.transport)
         yields = False
         if engine.running and Condition.DRAINED in availability:
-            was_last_resort = availability.is_last_resort
+            was_last_resort, availability.serving_peer = availability.is_last_resort, successor
             availability.is_last_resort = successor is None and engine.driver.status().accepting
             if availability.is_last_resort and not was_last_resort:
                 engine.log.warning("serving clients despite the drain: no other member does")
