@@ -63,6 +63,10 @@ class Scene:
         return self.other.draft("model", self.name, of=[self.data], uri=self.path.as_uri())
 
     @given
+    def dataset(self):
+        return self.other.draft("dataset", f"{self.name}-rows", publish="revision")
+
+    @given
     def version(self):
         return self.other.publish(self.draft)
 
@@ -144,6 +148,7 @@ READS = {
     "children_of": lambda s: s.md.children_of(s.child and s.project),
     "members_of": lambda s: list(s.md.members_of(s.trained and s.project)),
     "tags": lambda s: s.md.tags(s.data),
+    "checks": lambda s: s.md.checks(s.dataset),
     "aliases": lambda s: s.alias and s.md.aliases(),
     "protection": lambda s: s.md.protection(),
     "promotions": lambda s: s.md.promotions(s.moved),
@@ -206,6 +211,7 @@ WRITES = {
     "add_parent": lambda s: s.md.add_parent(s.team, s.child),
     "update": lambda s: s.md.update(s.data, properties={"rows": 2}),
     "tag": lambda s: s.md.tag(s.data, {"a": "1", "b": "2"}),
+    "record_check": lambda s: s.md.record_check(s.dataset, "rule", passed=True),
     "delete": lambda s: s.md.delete(s.trained),
     "delete_all": lambda s: s.md.delete_all("Train", f"id = {s.trained.id}"),
     "prune": lambda s: s.md.prune(s.trained),

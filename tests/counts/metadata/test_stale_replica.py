@@ -95,6 +95,7 @@ REJECTED = {
     "add_parent": ("team child", lambda s: s.other.add_parent(s.project, s.team), CyclicParent),
     "update": ("data", lambda s: s.archived, WrongState),
     "tag": ("data", delete("data"), NotFound),
+    "record_check": ("dataset", lambda s: s.other.purge(s.other.archive(s.dataset)), WrongState),
     "delete": ("trained", lambda s: s.other.put_output(s.trained, s.data), Referenced),
     "delete_all": ("trained", lambda s: s.other.put_output(s.trained, s.data), Referenced),
     "prune": ("trained", delete("trained"), NotFound),

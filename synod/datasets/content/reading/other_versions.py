@@ -15,7 +15,7 @@ from synod.datasets.content.reading.fileset import FileSet
 from synod.filestore.digests import for_each, matches
 from synod.filestore.errors import AccessDenied, ContentError, NoData, Unavailable, WriteFailed
 from synod.filestore.files import File
-from synod.filestore.listing import abbreviate, check_name
+from synod.filestore.listing import abbreviate
 from synod.filestore.sources import Source
 
 
@@ -100,7 +100,7 @@ def _find_owners(
 def _list_files(versions: Iterable[OtherVersion]) -> Iterator[_Owner]:
     for version in versions:
         try:
-            files = [file for file in version.files.read_manifest().files if check_name(file.name)]
+            files = version.files.read_manifest().files
         except Unavailable:
             raise
         except ContentError:

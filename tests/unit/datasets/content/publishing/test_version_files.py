@@ -6,6 +6,7 @@ import fsspec
 import pytest
 
 from synod.datasets.content import ContentError, WrongKey
+from synod.datasets.content.manifest import MANIFEST
 from synod.filestore.sources import local_path
 from synod.metadata import InvalidValue, WrongState
 from synod.metadata.mlflow.api.entities import Dataset
@@ -105,6 +106,16 @@ def test_of_two_concurrent_additions_one_is_refused_and_none_loses_files(md, tmp
     with pytest.raises(WrongState, match=r"d@1\.1\.0 was published meanwhile"):
         publish(md, make(tmp_path / "c", {"c.bin": b"c"}), add=True)
     assert list(contents(stored(publish(md, tmp_path / "c", add=True))).keys() ^ {"a.bin", "b.bin", "c.bin"}) == []
+
+
+def test_no_file_is_carried_over_to_a_place_outside_the_new_version(md, tmp_path):
+    honest = publish(md, make(tmp_path, {"a.bin": b"a"}) / "a.bin")
+    (file,) = honest.custom[MANIFEST]["files"]
+    manifest = honest.custom[MANIFEST] | {"files": [file | {"name": str(tmp_path / "outside.bin")}]}
+    md.draft("dataset", "d", uri=honest.uri, digest=honest.digest, properties={MANIFEST: manifest}, publish="patch")
+    with pytest.raises(ContentError, match="not a relative path"):
+        publish(md, tmp_path / "a.bin", add=True)
+    assert not (tmp_path / "outside.bin").exists()
 
 
 def test_a_url_is_copied_on_request(md, web):

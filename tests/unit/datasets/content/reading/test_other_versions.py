@@ -2,8 +2,7 @@
 
 import pytest
 
-from synod.datasets.content import ContentError, WriteFailed
-from synod.datasets.content.manifest import MANIFEST
+from synod.datasets.content import WriteFailed
 from synod.filestore.sources import local_path
 from synod.metadata.api.run_names import plan_download
 from synod.metadata.tracking.artifacts.files import fetch_files
@@ -91,14 +90,3 @@ def test_a_downloaded_file_stays_if_the_store_has_lost_its_copy(md, source):
     with pytest.raises(WriteFailed, match="no intact copy"):
         download(md, "d@1.0.0", source)
     assert contents(source) == SECOND
-
-
-def test_a_manifest_names_no_file_outside_its_directory(md, source, tmp_path):
-    outside = make(tmp_path / "outside", {"x.bin": b"x"}) / "x.bin"
-    honest = publish(md, outside.parent, "other")
-    manifest = honest.custom[MANIFEST] | {"files": [honest.custom[MANIFEST]["files"][0] | {"name": str(outside)}]}
-    md.draft("dataset", "d", uri=honest.uri, digest=honest.digest, properties={MANIFEST: manifest}, publish="patch")
-    download(md, "d@1.0.0", source)
-    assert outside.exists()
-    with pytest.raises(ContentError):
-        publish(md, source, add=True)
