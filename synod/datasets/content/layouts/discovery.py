@@ -106,10 +106,12 @@ def describe(
     *,
     directory: bool,
     find_labels: bool = True,
+    extends: Manifest | None = None,
 ) -> Manifest:
     """Build the manifest of some files, including their table if they form one. Reads the table once.
 
     ``find_labels`` is False for the versions of releases that knew neither class directories nor metadata files.
+    ``extends`` describes some of the files already. They are not read again if the others fit its table.
 
     Raises:
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
@@ -139,7 +141,9 @@ def describe(
             return replace(plain, warnings=warnings.messages())
         if find_labels:
             _label_table(selection, openers, options, warnings)
-        manifest = _describe_table(replace(plain, options=options), selection, open_file, warnings)
+        whole = replace(plain, options=options)
+        extended = extends and _extend_table(extends, whole, selection, open_file, warnings)
+        manifest = extended or _describe_table(whole, selection, open_file, warnings)
     except NotATable as error:
         uniform = len({SUFFIXES.get(suffix_of(name)) for name in openers}) == 1
         if uniform or options != ReadOptions():
@@ -281,7 +285,6 @@ def _describe_table(
     from synod.datasets.content.tables.type_decision import decide_types
 
     index = {file.name: number for number, file in enumerate(manifest.files)}
-    position = {name: number for number, name in enumerate(selection.names)}
     split_of = {name: split for split, names in selection.splits.items() for name in names}
     members = [
         TableFile(name, partial(open_file, manifest.files[index[name]]), split_of.get(name, ""))
@@ -289,16 +292,45 @@ def _describe_table(
     ]
     options = replace(manifest.options, format="text") if selection.format == "text" else manifest.options
     form, rows = connector.learn(members, options, warnings.add)
-    layout = TableLayout(
+    layout = replace(_lay_out(manifest, selection), rows=tuple(rows))
+    if selection.classes:
+        manifest = replace(manifest, layout=max(manifest.layout, LABELLED_LAYOUT))
+    return decide_types(replace(manifest, format=selection.format, form=form, table=layout), open_file, warnings.add)
+
+
+def _lay_out(manifest: Manifest, selection: Selection) -> TableLayout:
+    """Return what the names of the files say about their table."""
+    index = {file.name: number for number, file in enumerate(manifest.files)}
+    position = {name: number for number, name in enumerate(selection.names)}
+    return TableLayout(
         members=tuple(index[name] for name in selection.names),
-        rows=tuple(rows),
+        rows=(),
         splits={split: tuple(position[name] for name in names) for split, names in selection.splits.items()},
         partitions=partition_types(selection.names),
         classes=selection.classes,
     )
-    if selection.classes:
-        manifest = replace(manifest, layout=max(manifest.layout, LABELLED_LAYOUT))
-    return decide_types(replace(manifest, format=selection.format, form=form, table=layout), open_file, warnings.add)
+
+
+def _extend_table(
+    stored: Manifest, manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings
+) -> Manifest | None:
+    """Describe a table by reading only the files that ``stored`` lacks; None if that does not suffice."""
+    from synod.datasets.content.layouts.extension import join_tables, unchanged_members
+
+    kept = unchanged_members(stored, manifest)
+    names = [name for name in selection.names if name not in kept]
+    if len(names) == len(selection.names):
+        return None
+    # One file at least is read, so that a connector describes the table.
+    part, own = Selection(selection.format, names or selection.names[:1], classes=selection.classes), Warnings()
+    try:
+        added = _describe_table(manifest, part, open_file, own)
+    except NotATable:
+        return None  # it may fit together with the others, as an empty file does
+    if joined := join_tables(stored, added, selection.names, _lay_out(manifest, selection)):
+        for message in own.messages():
+            warnings.add("", message)
+    return joined
 
 
 def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:

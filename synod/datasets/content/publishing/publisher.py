@@ -199,8 +199,11 @@ class Publisher:
         def open_file(file: File) -> FileReader:
             return FileReader(BlockFetcher(file, contents.source(file), self._cache, self._name))
 
+        extends = self._last.files.manifest if self._last and self._last.is_extended else None
         try:
-            manifest = describe(contents.files, open_file, self._options, directory=contents.is_directory)
+            manifest = describe(
+                contents.files, open_file, self._options, directory=contents.is_directory, extends=extends
+            )
         except NotATable as error:
             raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
         self._check(manifest, open_file)
