@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from synod.datasets.content.connectors.parsed_types import DECIMAL_MARKS
 from synod.datasets.content.connectors.schemas import decode_schema
 from synod.datasets.content.manifest import Manifest, TableLayout
 
@@ -18,6 +19,8 @@ _BY_FILE: Final = frozenset({"files", "dialects"})
 def unchanged_members(stored: Manifest, new: Manifest) -> set[str]:
     """Return the files of a stored table that a new version has too, and reads with the same options."""
     if stored.table is None or stored.options != replace(new.options, earlier_types={}):
+        return set()
+    if DECIMAL_MARKS.keys() & stored.options.types.values():  # only all files together show 7% beside 0.05
         return set()
     files = set(new.files)
     return {stored.files[index].name for index in stored.table.members if stored.files[index] in files}

@@ -3,7 +3,7 @@
 import pandas as pd
 import pytest
 
-from synod.datasets.content import WrongKey
+from synod.datasets.content import NotATable, WrongKey
 from synod.datasets.content.publishing.version_files import VersionFiles
 
 WRITERS = {
@@ -60,3 +60,11 @@ def test_a_file_with_another_column_is_described_together_with_the_others(add, s
 def test_a_key_must_be_unique_among_all_files(add):
     with pytest.raises(WrongKey, match="id"):
         add("csv", {"1": rows(0, 3)}, {"3": rows(2, 2)}, key="id")
+
+
+def test_an_added_file_may_not_write_percentages_on_another_scale(md, tmp_path):
+    for name, rate in {"1.csv": "5%", "2.csv": "0.05"}.items():
+        (tmp_path / name).write_text(f"id,rate\n1,{rate}\n")
+    md.draft("dataset", "rates", data=tmp_path / "1.csv", options={"types": {"rate": "number"}}, publish="revision")
+    with pytest.raises(NotATable, match="two scales"):
+        md.draft("dataset", "rates", data=tmp_path / "2.csv", add=True)
