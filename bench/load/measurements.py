@@ -60,6 +60,10 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
     def measured_s(self) -> float:
         return self.measured_to - self.measured_from
 
+    def count_intervals(self, width_s: float) -> int:
+        """Return how many intervals cover the run. It is the same on every host, however its clock rounds."""
+        return int(np.ceil(round((self.end - self.start) / width_s, 4)))
+
 
 class Measurements(msgspec.Struct, kw_only=True):
     """One generator's time series and encoded histograms."""
@@ -118,12 +122,12 @@ class LatencyCollector:
         self._window = window
         self._width = window_s
         self._open = open_loop
-        self._count = max(1, int(np.ceil((window.end - window.start) / window_s)))
+        self._count = max(1, window.count_intervals(window_s))
         self._samples = bytearray()
         self._intended = array("d")
         self._windows = [results.new_histogram() for _ in range(self._count)]
         self._completed = np.zeros(self._count, dtype=np.int64)
-        self._ticks = np.zeros((3, int(np.ceil((window.end - window.start) / TICK_S)) + 1))
+        self._ticks = np.zeros((3, window.count_intervals(TICK_S) + 1))
         self._failed: list[float] = []
         self._unknown: list[float] = []
         self._histograms: dict[str, dict[str, Any]] = {}

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from bench.cli import bench
 from bench.load.driver import arrival_times
-from bench.load.measurements import LatencyCollector, Window, merge
+from bench.load.measurements import LatencyCollector, Window, decode_ticks, merge
 from bench.load.metadata.driver import MetadataDriver
 from bench.report.method_changes import describe_method_changes
 from bench.report.table_export import rows_of
@@ -89,3 +89,10 @@ def test_a_closed_loop_warns_of_its_rate_and_does_not_name_it(tmp_path, monkeypa
     CliRunner().invoke(bench, "export out --csv out.csv", catch_exceptions=False)
     row = next(csv.DictReader((tmp_path / "out.csv").read_text().splitlines()))
     assert (row["set.loop"], "not applied" in row["caveats"]) == ("closed", "sweep" in rate)
+
+
+def test_generators_whose_clocks_differ_divide_a_run_alike():
+    """A host's monotonic clock starts at its boot, so the same duration is rounded differently on each."""
+    windows = [Window(start=at, measured_from=at, measured_to=at + 12, end=at + 12.3) for at in (1000.123, 65530.31)]
+    parts = [LatencyCollector(window, 0.1, open_loop=True).finish() for window in windows]
+    assert {(len(part.completed), decode_ticks(part.ticks).shape[1]) for part in parts} == {(123, 1231)}
