@@ -20,7 +20,7 @@ from .edn_reader import Keyword, read_elements, spell
 from .history import AnyEvent, Fail, Header, History, HistoryError, Invoke, Ok, Unknown
 from .models import Value
 
-_LOGGER: Final = re.compile(r"\bjepsen\.(?:util|print)(?::|\s+-)?\s+(?=\d+(?:\s+:|\s*$))")
+_LOGGER: Final = re.compile(r"\bjepsen\.(?:util|print)(?::|\s+-)?\s+(?=\d+(?:\s+:|\s*$)|\S+\s+:invoke\s)")
 """What precedes a client's event in a log. The same loggers print other messages too."""
 _NEMESIS: Final = re.compile(r"\s*(:[\w-]+)\s+:(?:invoke|info|ok|fail)\s+:?(\S*)")
 _EVENT: Final = re.compile(r"\s*(\d{1,18})\s+:(\w+)\s+:(\S+)\s+(\S[^\t]*)")
@@ -67,7 +67,7 @@ def _log_events(text: str) -> Iterator[_Event]:
         logger = _LOGGER.search(line) if is_log else None
         if not logger and (is_log or not line.strip()):
             continue
-        if not logger and (other := _NEMESIS.match(line)):
+        if other := _NEMESIS.match(line, logger.end() if logger else 0):
             _require_no_client(number, other[1], other[2])
             continue
         if not (event := _EVENT.match(line, logger.end() if logger else 0)):

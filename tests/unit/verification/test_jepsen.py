@@ -75,7 +75,7 @@ def test_a_line_that_cannot_be_read_is_named(layout, third, message):
         parse_history(spell(f"5 invoke read nil; 0 invoke write 1; {third}; 0 ok write 1", layout))
 
 
-@pytest.mark.parametrize("layout", ["maps", "text"])
+@pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_client_without_a_number_is_not_left_out(layout):
     with pytest.raises(HistoryError, match=r"^line 3: .*must be a number"):
         parse_history(spell(f"{done(0, 'write', '1')}; {done(':a', 'read', '2')}", layout))

@@ -22,6 +22,8 @@ def unchanged_members(stored: Manifest, new: Manifest) -> set[str]:
         return set()
     if DECIMAL_MARKS.keys() & stored.options.types.values():  # only all files together show 7% beside 0.05
         return set()
+    if not new.options.earlier_types and dict(stored.form.get("columns", ())).keys() - stored.options.types.keys():
+        return set()  # types that are not inherited depend on all cells, as 3.10 beside 3.1 shows
     files = set(new.files)
     return {stored.files[index].name for index in stored.table.members if stored.files[index] in files}
 

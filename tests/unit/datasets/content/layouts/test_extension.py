@@ -68,3 +68,11 @@ def test_an_added_file_may_not_write_percentages_on_another_scale(md, tmp_path):
     md.draft("dataset", "rates", data=tmp_path / "1.csv", options={"types": {"rate": "number"}}, publish="revision")
     with pytest.raises(NotATable, match="two scales"):
         md.draft("dataset", "rates", data=tmp_path / "2.csv", add=True)
+
+
+def test_types_that_are_not_inherited_are_decided_on_all_files(md, tmp_path):
+    for name, value in {"1.csv": "3.1", "2.csv": "3.10"}.items():
+        (tmp_path / name).write_text(f"id,x\n1,{value}\n")
+    md.draft("dataset", "tools", data=tmp_path / "1.csv", publish="revision")
+    added = md.draft("dataset", "tools", data=tmp_path / "2.csv", add=True, inherit=False, publish="revision")
+    assert md.open(added).to_arrow()["x"].to_pylist() == ["3.1", "3.10"]
