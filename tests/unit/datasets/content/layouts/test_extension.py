@@ -3,7 +3,7 @@
 import pandas as pd
 import pytest
 
-from synod.datasets.content import NotATable, WrongKey
+from synod.datasets.content import DataWarning, NotATable, WrongKey
 from synod.datasets.content.publishing.version_files import VersionFiles
 
 WRITERS = {
@@ -74,5 +74,6 @@ def test_types_that_are_not_inherited_are_decided_on_all_files(md, tmp_path):
     for name, value in {"1.csv": "3.1", "2.csv": "3.10"}.items():
         (tmp_path / name).write_text(f"id,x\n1,{value}\n")
     md.draft("dataset", "tools", data=tmp_path / "1.csv", publish="revision")
-    added = md.draft("dataset", "tools", data=tmp_path / "2.csv", add=True, inherit=False, publish="revision")
+    with pytest.warns(DataWarning, match="stays text"):
+        added = md.draft("dataset", "tools", data=tmp_path / "2.csv", add=True, inherit=False, publish="revision")
     assert md.open(added).to_arrow()["x"].to_pylist() == ["3.1", "3.10"]
