@@ -438,7 +438,8 @@ async def test_mlflows_routes(site, console):
             site.expect(caller, f"{route} from {kind}", needed, outcome_of_status(response.status_code))
 
     usual = await new_scenario("usual")
-    special = {route: await new_scenario(route[5:9], sample.after) for route, sample in SAMPLES.items() if sample.after}
+    prepared = enumerate((route, sample.after) for route, sample in SAMPLES.items() if sample.after)
+    special = {route: await new_scenario(f"special-{number}", after) for number, (route, after) in prepared}
     async for caller in console_callers(site, console):
         console.headers.update(authorization(caller.token))
         await call_all(caller, "a client")
