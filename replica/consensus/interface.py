@@ -795,6 +795,10 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The feature level that a cluster must have reached before it switches to this protocol."""
     register_codec: RegisterCodec | None = None
     """For register protocols, which can be neither backed up nor restored without it."""
+    option_levels: Mapping[str, int] = {}
+    """The feature level that a cluster must have reached before it accepts an option, for options added later."""
+    weaknesses: Callable[[Any], list[str]] | None = None
+    """Returns a warning for each of the parsed options that weakens a guarantee. None if no option does."""
 
     def offers(self, options: Any) -> Capabilities:
         """Return the capabilities of a cluster with these options."""

@@ -14,6 +14,7 @@ refused before it is proposed (`replica.node.peers.features`).
     7      a membership change names the next leader; key-bound leases; the source of a person's groups
     8      claims on the keys of locks; a lease records its grant; nested transactions
     9      the limit on a lease's keys counts those that an operation leaves it with
+    10     Raft's options ``pre_vote`` and ``check_quorum``
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -62,8 +63,9 @@ LEVEL_6: Final = 6
 LEVEL_7: Final = 7
 LEVEL_8: Final = 8
 LEVEL_9: Final = 9
+LEVEL_10: Final = 10
 
-SUPPORTED_LEVEL: Final = LEVEL_9
+SUPPORTED_LEVEL: Final = LEVEL_10
 """The highest level that this release supports."""
 
 BASE_KEY_BYTES_MAX: Final = 250

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec
+from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, parse_options
 from replica.consensus.membership import quorums_of
 from replica.consensus.registry import find_protocol
 
@@ -22,7 +22,7 @@ def describe_weak_options(config: NodeConfig) -> list[str]:
     warnings = describe_weak_settings(config)
     if config.members and not config.join:
         with suppress(ConfigurationError):  # starting the replica reports that
-            warnings += describe_weak_quorums(find_protocol(config.protocol.name), config.initial_configuration())
+            warnings += describe_weak_protocol(find_protocol(config.protocol.name), config.initial_configuration())
     return warnings
 
 
@@ -36,7 +36,13 @@ def describe_weak_settings(config: NodeConfig) -> list[str]:
     return warnings
 
 
-def describe_weak_quorums(spec: ProtocolSpec, configuration: Configuration) -> list[str]:
+def describe_weak_protocol(spec: ProtocolSpec, configuration: Configuration) -> list[str]:
+    """Return the warnings for the protocol's options."""
+    declared = [] if spec.weaknesses is None else spec.weaknesses(parse_options(spec, configuration.options))
+    return _describe_weak_quorums(spec, configuration) + declared
+
+
+def _describe_weak_quorums(spec: ProtocolSpec, configuration: Configuration) -> list[str]:
     """Return the warnings for quorums that are not majorities, unless the protocol has them without any option."""
     sizes = _quorum_sizes(spec, configuration)
     with suppress(ConfigurationError):

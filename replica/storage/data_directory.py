@@ -36,6 +36,7 @@ is finalized (`replica.storage.upgrade`). An embedded store rises to `EMBEDDED_F
     11      likewise for level 7
     12      likewise for level 8
     13      likewise for level 9
+    14      likewise for level 10
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 13
+FORMAT_VERSION: Final = 14
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 COMPATIBLE_FORMAT: Final = 6

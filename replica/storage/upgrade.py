@@ -26,7 +26,7 @@ from replica.files.file_locks import lock_if_supported
 from .data_directory import COMPATIBLE_FORMAT, DataDirectory, Identity, read_identity, upgrade_format
 from .disk.files import FILE_MODE, sync_directory
 
-LEVEL_OF_FORMAT: Final[Mapping[int, int]] = {6: 2, 7: 3, 8: 4, 9: 5, 10: 6, 11: 7, 12: 8, 13: 9}
+LEVEL_OF_FORMAT: Final[Mapping[int, int]] = {6: 2, 7: 3, 8: 4, 9: 5, 10: 6, 11: 7, 12: 8, 13: 9, 14: 10}
 """The feature level that every release which opens a format supports."""
 
 _NAME: Final = re.compile(r"(HOLD|RELEASED)-([1-9][0-9]{0,2})-([0-9a-f]{16})")

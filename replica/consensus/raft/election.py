@@ -10,7 +10,8 @@
 - *Leadership transfer.* On `Yield` the leader stops accepting commands, drains its pipeline, brings the successor up to
   date, steps down, and sends `TimeoutNow` so that the successor campaigns without a PreVote.
 
-Votes are needed for safety. The rest affects only liveness, unless `leases` are enabled.
+Votes are needed for safety. The rest affects only liveness, unless `leases` are enabled. The options
+`pre_vote` and `check_quorum` switch the first two off.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class Election:
         self._reporter.on_pre_vote()
         self._leadership.step_down(None)
         self._state.role = Role.PRE_VOTING
-        if self._pre_votes.begin():
+        if not self._state.options.pre_vote or self._pre_votes.begin():
             self._campaign(released=0)
         else:
             self._send_pre_vote()
@@ -269,7 +270,7 @@ class Election:
         state = self._state
         if not state.leads:
             return
-        if self._monitor.quorum_lost(state.quorums.phase2):
+        if state.options.check_quorum and self._monitor.quorum_lost(state.quorums.phase2):
             self._leadership.step_down(None, StepDownCause.QUORUM_LOST)
             return
         state.timer(HEARTBEAT_TIMER, state.now + state.options.heartbeat_s)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from replica.consensus.interface import Capabilities, ProtocolSpec
 
 from .messages import MESSAGES, TABLES
-from .options import RaftOptions, validate
+from .options import RaftOptions, describe_weaknesses, validate
 from .protocol import Raft
 
 CAPABILITIES: Final = Capabilities(
@@ -41,4 +41,6 @@ PROTOCOL: Final = ProtocolSpec(
     create=Raft,
     validate=validate,
     narrow=narrow,
+    option_levels={"pre_vote": 10, "check_quorum": 10},
+    weaknesses=describe_weaknesses,
 )

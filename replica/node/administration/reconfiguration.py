@@ -193,6 +193,9 @@ def require_option_level(engine: Engine, spec: ProtocolSpec, following: Configur
     """Raise `RpcError` if ``following`` has an option that a member's release may not know."""
     if leader_region_of(spec, following) and (problem := engine.features.refusal(LEVEL_3, "a preferred leader region")):
         raise RpcError(Status.FAILED_PRECONDITION, problem)
+    for option, level in spec.option_levels.items():
+        if option in following.options and (problem := engine.features.refusal(level, f"the option {option}")):
+            raise RpcError(Status.FAILED_PRECONDITION, problem)
 
 
 def leader_hint(engine: Engine, replica: int | None = None) -> str:

@@ -32,7 +32,7 @@ from replica.node.config.shared import protections_of
 from replica.node.engine import Engine
 from replica.node.errors import CannotListen
 from replica.node.persistence.replica_storage import ReplicaStorage
-from replica.node.weak_options import describe_weak_quorums, describe_weak_settings
+from replica.node.weak_options import describe_weak_protocol, describe_weak_settings
 from replica.peering.admission import Admission
 from replica.peering.handshake import HandshakeValidator
 from replica.rpc import Call, RpcError, Status
@@ -177,7 +177,7 @@ class PeerLinks:
     def _warn_of_weak_options(self, configuration: Configuration) -> None:
         engine, logged = self._engine, self.weak_options
         spec = engine.protocols.find(configuration.protocol)
-        self.weak_options = describe_weak_settings(engine.config) + describe_weak_quorums(spec, configuration)
+        self.weak_options = describe_weak_settings(engine.config) + describe_weak_protocol(spec, configuration)
         for warning in self.weak_options:
             if warning not in logged:
                 engine.log.warning("an option weakens a guarantee", problem=warning)

@@ -24,13 +24,16 @@ def synod(*arguments):
         ("fpaxos", "protocol.options=q2=3", "may need 3 of 3"),
         ("abd", "protocol.options=q2=1", "acknowledged by 1 of 3"),
         ("raft", "reads=lease", "may be stale"),
+        ("raft", "protocol.options=pre_vote=false", "may depose it"),
+        ("raft", "protocol.options=check_quorum=false", "lost its quorum"),
+        ("raft", "protocol.options=pre_vote=true", ""),
         ("fpaxos", "protocol.options=q2=2", ""),
         ("wpaxos", "durability=sync", ""),
     ],
 )
 def test_checking_a_configuration_warns_once(tmp_path, protocol, setting, warning):
     replica = ("--cluster", "c", "--replica", 1, "--data", tmp_path, "--members", MEMBERS, "--protocol", protocol)
-    leases = ("--set", "protocol.options=lease_s=0.3") * (protocol == "raft")
+    leases = ("--set", "protocol.options=lease_s=0.3") * (setting == "reads=lease")
     printed = synod("serve", "--check-config", *replica, *leases, "--set", setting).stderr
     assert warning in printed
     assert printed.count("Warning") == bool(warning)

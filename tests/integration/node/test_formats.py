@@ -33,4 +33,4 @@ def test_the_directory_of_a_killed_replica_opens_without_loss_and_accepts_writes
             assert store.add("visits", 1).value == COUNTED + opened + 1
             store.put("k/later", "is kept")
             written[b"k/later"] = b"is kept"
-        assert json.loads((tmp_path / "data" / "FORMAT").read_bytes())["format"] == 13
+        assert json.loads((tmp_path / "data" / "FORMAT").read_bytes())["format"] == max(version, 13)

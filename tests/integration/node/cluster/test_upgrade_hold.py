@@ -6,12 +6,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from deploy.administration.members import Members
+from deploy.administration.members import ChangeRejected, Members
 from deploy.commands.upgrade import upgrade
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.wire import typed as wire
 from synod.cli import main
+from tests.integration.node.administration.protocol_switch_support import all_voting, switch
 from tests.integration.node.peers.feature_level_support import imitations, levels, start_as_old
 from tests.support.nodes import eventually, free_addresses, nodes, state_of
 
@@ -177,6 +178,27 @@ async def test_the_status_names_the_replicas_of_each_heading_only_if_they_differ
     assert await subjects() == [""]
     await rounds(stepped, 2)
     assert await subjects() == ["replicas 1, 3: ", "replica 2: "]
+
+
+async def test_rafts_election_options_wait_for_the_level_that_has_them(tmp_path):
+    async with nodes(tmp_path, protocol__name="raft") as cluster:
+        await cluster.start(1)
+        for replica in (2, 3):
+            await start_as_old(cluster, replica, 9)
+        await cluster.ready()
+        await eventually(lambda: levels(cluster) == {9}, "the last release's level")
+        for option in ("pre_vote", "check_quorum"):
+            with pytest.raises(ChangeRejected, match=f"the option {option} needs feature level 10"):
+                await switch(cluster, "raft", {option: "false"})
+        for replica in (2, 3):
+            await cluster.stop(replica)
+            await cluster.start(replica)
+            await cluster.ready()
+        await eventually(lambda: levels(cluster) == {SUPPORTED_LEVEL}, "the newest level")
+        await all_voting(cluster)
+        await switch(cluster, "raft", {"pre_vote": "false"})
+        links = [node.links for node in cluster.running.values()]
+        await eventually(lambda: all("pre_vote = false" in "".join(each.weak_options) for each in links), "warnings")
 
 
 async def test_a_hold_at_the_wrong_level_does_not_advise_to_end_an_earlier_hold(stepped):

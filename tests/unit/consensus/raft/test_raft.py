@@ -156,6 +156,28 @@ def test_pre_vote_a_replica_that_is_cut_off_from_the_leader_alone_does_not_raise
     assert story[3].driver.status().role == "candidate"
 
 
+def test_without_pre_vote_a_replica_that_is_cut_off_from_the_leader_alone_raises_the_term():
+    story = cluster(options={"pre_vote": False})
+    story.elect(1)
+    pre_votes = story.tap(PreVote)
+    story.cut = {(1, 3), (3, 1)}
+    story.wait(3)
+    assert term(story[2]) > 1
+    assert not pre_votes
+
+
+@pytest.mark.parametrize("check_quorum", [True, False])
+def test_an_isolated_leader_steps_down_only_with_check_quorum(check_quorum):
+    story = cluster(options={"check_quorum": check_quorum})
+    story.elect(1)
+    story.isolate(1)
+    story.wait(3)
+    assert story[1].leads() != check_quorum
+    story[1].read(7)
+    story.wait(0.2)
+    assert not story[1].granted
+
+
 def test_a_replica_in_a_later_term_rejoins_despite_pre_vote_and_check_quorum():
     """The replica campaigned and was cut off before any peer saw its term. The others reject its PreVotes, and it
     rejects their leader. If it did not report its term, it could never rejoin.
