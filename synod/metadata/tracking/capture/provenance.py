@@ -20,6 +20,13 @@ from synod.metadata.model.redaction import redact_arguments
 COMMAND_CHARACTERS_MAX: Final = 8000
 GIT_TIMEOUT_S: Final = 2.0
 
+# Read once, under the import lock: Python 3.11's `sysconfig` shows other threads its cache before it has filled it.
+_INSTALLED_DIRECTORIES: Final = (
+    sysconfig.get_path("stdlib"),
+    sysconfig.get_path("scripts"),
+    sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user")),
+)
+
 
 def provenance() -> dict[str, Any]:
     """Return the properties that `start_run` records, without those that cannot be determined."""
@@ -50,9 +57,7 @@ def _script_directories() -> list[str]:
 def _is_installed(script: Path) -> bool:
     if not {"site-packages", "dist-packages"}.isdisjoint(script.parts):
         return True
-    user_scripts = sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user"))
-    directories = (sysconfig.get_path("stdlib"), sysconfig.get_path("scripts"), user_scripts)
-    return any(script.is_relative_to(os.path.realpath(each)) for each in directories)
+    return any(script.is_relative_to(os.path.realpath(each)) for each in _INSTALLED_DIRECTORIES)
 
 
 def command_line(arguments: Sequence[str]) -> str:

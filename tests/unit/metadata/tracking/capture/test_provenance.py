@@ -24,9 +24,17 @@ def test_an_installed_main_module_is_ignored(tmp_path, monkeypatch, main):
     other, project = tmp_path / "other", tmp_path / "project"
     commit(other, main)
     expected = commit(project, "train.py")
-    monkeypatch.setattr(sysconfig, "get_path", lambda name, *_: str(other / name))
+    installed = (str(other / "scripts"), str(other / "stdlib"))
+    monkeypatch.setattr("synod.metadata.tracking.capture.provenance._INSTALLED_DIRECTORIES", installed)
     monkeypatch.setattr(sys.modules["__main__"], "__file__", str(other / main), raising=False)
     for script, directory in ((project / "train.py", tmp_path), (other / main, project)):
         monkeypatch.setattr(sys, "argv", [str(script)])
         monkeypatch.chdir(directory)
         assert provenance()["git_commit"] == expected
+
+
+def test_a_run_starts_while_another_thread_fills_the_cache_of_sysconfig(tmp_path, monkeypatch):
+    (tmp_path / "train.py").touch()
+    monkeypatch.setattr(sys, "argv", [str(tmp_path / "train.py")])
+    monkeypatch.setattr(sysconfig, "_CONFIG_VARS", {})
+    assert provenance()["host"]
