@@ -31,7 +31,7 @@ from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.objects.history import ChangeReader
 from synod.metadata.objects.puts import Puts
 from synod.metadata.objects.reader import ObjectReader
-from synod.metadata.objects.tags import TagStore
+from synod.metadata.objects.tags import TagStore, mask_tags
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.objects.writer import ObjectWriter
 from synod.metadata.query.candidates import CandidateScanner
@@ -260,6 +260,7 @@ class AsyncMetadata:
             NotFound: there is no such object.
             InvalidValue: a name or value is invalid, or ``ref`` is ambiguous; nothing was changed.
         """
+        tags = mask_tags(tags)
         identity = await self.backend.resolver.identify(ref)
         try:
             await self.backend.resolver.require_unique(ref, identity)

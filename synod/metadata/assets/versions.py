@@ -50,7 +50,7 @@ from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.objects.types import TypeCatalog
-from synod.metadata.objects.writer import ObjectWriter, new_object, without_url_secrets
+from synod.metadata.objects.writer import ObjectWriter, new_object
 from synod.metadata.storage.codec import NO_OUTPUT_FIELDS, decode_object, encode
 from synod.metadata.storage.database import Database, reclaiming
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, validate_text
@@ -319,7 +319,6 @@ class AssetStore:
         typedef = await self._types.type_in(txn, "artifact", RESERVED + asset.kind)
         custom = fields.pop("properties", None)
         created = new_object(Artifact, typedef, serial, custom=custom, state=DRAFT, asset=asset.id, **fields)
-        created = without_url_secrets(txn, created)
         return msgspec.structs.replace(created, name=f"{asset.name}@draft-{serial}", properties=created.custom)
 
     async def _write_new(self, txn: TransactionBuilder, created: Artifact, dependencies: Iterable[int]) -> Artifact:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
+
+logger = logging.getLogger(__name__)
 
 REDACTED: Final = "REDACTED"
 
@@ -46,9 +49,10 @@ _WEIGHT: Final = re.compile(r"-?(?:\d{0,3}|\d*\.\d*)(?:[eE][+-]?\d+)?")
 _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
 
-_URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
+# A quotation mark ends a URL, as in JSON, where the next value may be an address.
+_URL_PASSWORD: Final = re.compile(r'(://[^\s:/"]*:)[^\s/"]+(?=@)')
 # Git hosts take a token in place of the user. Other schemes have no secret there, as in ``abfs://container@account``.
-_URL_TOKEN: Final = re.compile(r"(https?://)[^\s:/?#@]+(?=(?::(?:x-oauth-basic)?)?@)", re.IGNORECASE)
+_URL_TOKEN: Final = re.compile(r'(https?://)[^\s:/?#@"]+(?=(?::(?:x-oauth-basic)?)?@)', re.IGNORECASE)
 _URL_QUERY: Final = re.compile(r'(://[^\s?"]*+)(\?[^\s"]*)')
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
@@ -108,12 +112,22 @@ def redact_urls(text: str) -> str:
 
 
 def redact_nested_urls(value: Any) -> Any:
-    """Apply `redact_urls` to each text in a JSON value."""
+    """Apply `redact_urls` to each text in a JSON value. A value without secrets is returned itself."""
     if isinstance(value, dict):
-        return {key: redact_nested_urls(inner) for key, inner in value.items()}
+        masked = {key: redact_nested_urls(inner) for key, inner in value.items()}
+        return value if all(masked[key] is inner for key, inner in value.items()) else masked
     if isinstance(value, list):
-        return [redact_nested_urls(item) for item in value]
-    return redact_urls(value) if isinstance(value, str) else value
+        items = [redact_nested_urls(item) for item in value]
+        return value if all(new is old for new, old in zip(items, value, strict=True)) else items
+    return text if isinstance(value, str) and (text := redact_urls(value)) != value else value
+
+
+def without_url_secrets(values: Mapping[str, Any], keep: Container[str] = ()) -> dict[str, Any]:
+    """Mask the secrets of URLs in properties or tags, with a warning, except under the names in ``keep``."""
+    masked = {name: value if name in keep else redact_nested_urls(value) for name, value in values.items()}
+    if names := [name for name, value in values.items() if masked[name] is not value]:
+        logger.warning("a URL's password, token or signature is never stored, and is masked in: %s", ", ".join(names))
+    return masked
 
 
 def find_secrets(name: str, value: object) -> Iterator[str]:

@@ -7,9 +7,11 @@ import operator
 from collections.abc import Mapping
 from typing import Any, Final
 
-from synod.metadata.model import NAME_BYTES_MAX, TypeDef, ValueType
+from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, NAME_BYTES_MAX, TypeDef, ValueType
 from synod.metadata.model.arguments import as_dict, as_text, to_builtin, to_json_value
 from synod.metadata.model.errors import InvalidValue, UnknownProperty, WrongValue
+from synod.metadata.model.redaction import without_url_secrets
+from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.keys import validate_text
 
 PROPERTY_NAME_BYTES_MAX: Final = 128
@@ -32,6 +34,9 @@ INDEXABLE: Final[frozenset[ValueType]] = frozenset({"int", "float", "str", "bool
 INDEXABLE_ATTRIBUTES: Final = frozenset({"uri", "digest"})
 """Artifact attributes that a type may index."""
 
+_LOCATIONS: Final = frozenset({MANIFEST, ARTIFACT_URI, DETAILS_PROPERTY})
+"""These say where files are, so masking would make the files unreadable. A secret is refused before it gets here."""
+
 
 def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, ValueType]:
     """Normalize declarations such as ``int`` and ``"int"`` to value types. Raises `InvalidValue`."""
@@ -49,9 +54,15 @@ def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, Val
     return found
 
 
-def validate_properties(typedef: TypeDef, properties: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Check values against a type; None means absent. Raises `UnknownProperty` and `WrongValue`."""
-    return {name: _validate_value(typedef, name, value) for name, value in as_dict(properties, "properties").items()}
+def validate_properties(
+    typedef: TypeDef, properties: Mapping[str, Any] | None, *, exact: bool = False
+) -> dict[str, Any]:
+    """Check values against a type; None means absent. Raises `UnknownProperty` and `WrongValue`.
+
+    The secrets of URLs are masked, unless the values are an ``exact`` copy of stored ones.
+    """
+    values = {name: _validate_value(typedef, name, value) for name, value in as_dict(properties, "properties").items()}
+    return values if exact else without_url_secrets(values)
 
 
 def _validate_value(typedef: TypeDef, name: str, value: Any) -> Any:
@@ -92,8 +103,8 @@ def validate_json(name: str, value: Any) -> Any:
         raise WrongValue(f"property {name!r} must be a JSON value: {error}") from None
 
 
-def validate_custom(custom: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Check custom properties and convert them to JSON. Raises `InvalidValue`."""
+def validate_custom(custom: Mapping[str, Any] | None, *, exact: bool = False) -> dict[str, Any]:
+    """Check custom properties, convert them to JSON, and mask as `validate_properties`. Raises `InvalidValue`."""
     custom = as_dict(custom, "custom properties")
     if len(custom) > PROPERTIES_MAX:
         raise InvalidValue(
@@ -101,7 +112,8 @@ def validate_custom(custom: Mapping[str, Any] | None) -> dict[str, Any]:
         )
     for name in custom:
         validate_text("a property's name", name, PROPERTY_NAME_BYTES_MAX)
-    return {name: None if value is None else validate_json(name, value) for name, value in custom.items()}
+    values = {name: None if value is None else validate_json(name, value) for name, value in custom.items()}
+    return values if exact else without_url_secrets(values, keep=_LOCATIONS)
 
 
 def merge_properties(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

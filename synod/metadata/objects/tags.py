@@ -16,6 +16,7 @@ from replica.client import KeyValue
 from synod.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
 from synod.metadata.model.arguments import as_dict, as_text, id_of
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.params import to_text
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
@@ -172,6 +173,11 @@ def validate_tags(tags: Mapping[str, str | None] | None) -> dict[str, str | None
         validate_text("the name of a tag", name, NAME_BYTES_MAX): _validate_value(name, value)
         for name, value in given.items()
     }
+
+
+def mask_tags(tags: Mapping[str, V]) -> dict[str, V]:
+    """Mask the secrets of URLs in a user's tags. A prompt's text is the content of its version, and stays."""
+    return without_url_secrets(as_dict(tags, "tags"), keep=PROMPT_TAGS)
 
 
 GivenTags: TypeAlias = Mapping[str, Any] | list[str] | tuple[str, ...] | AbstractSet[str]

@@ -16,7 +16,6 @@ from replica.client.errors import NotCommitted
 from synod.metadata.model import (
     DRAFT,
     LIVE,
-    MODEL_TYPE,
     REPEATED_NAMES,
     RESERVED,
     SERIAL_BITS,
@@ -32,12 +31,11 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_dict, as_int, as_text, as_uri, id_of, path_to_text
 from synod.metadata.model.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
-from synod.metadata.model.redaction import redact_nested_urls
-from synod.metadata.objects.file_registry import MANIFEST, FileRegistry
+from synod.metadata.objects.file_registry import FileRegistry
 from synod.metadata.objects.properties import merge_properties, validate_custom, validate_name, validate_properties
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
-from synod.metadata.storage.codec import decode_address, decode_object, encode, encode_object, index_entries
+from synod.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -137,7 +135,7 @@ class ObjectWriter:
             if not isinstance(name, _Unset):
                 changes["name"] = validate_name("a name", name)
             after = updated_object(typedef, before, {"properties": properties, "custom": custom}, **changes)
-            return await self.replace(txn, before, without_url_secrets(txn, after))
+            return await self.replace(txn, before, after)
 
         return await self._db.transact("update", build, prefetch=[self._keys.object(identity)])
 
@@ -293,9 +291,10 @@ def new_object(
     properties: Mapping[str, Any] | None = None,
     custom: Mapping[str, Any] | None = None,
     create_time_ms: int = 0,
+    exact: bool = False,
     **more: Any,
 ) -> O:
-    """Validate the fields of a new object and construct it."""
+    """Validate the fields of a new object and construct it. An ``exact`` copy keeps the secrets of its URLs."""
     time_ms = now_ms()
     for field in ("uri", "digest"):
         if field in more:
@@ -305,24 +304,12 @@ def new_object(
         type=typedef.name,
         name=None if name is None else validate_name("a name", name),
         external_id=None if external_id is None else validate_name("an external id", external_id),
-        properties=merge_properties({}, validate_properties(typedef, properties)),
-        custom=validate_custom(custom),
+        properties=merge_properties({}, validate_properties(typedef, properties, exact=exact)),
+        custom=validate_custom(custom, exact=exact),
         create_time_ms=create_time_ms or time_ms,
         update_time_ms=time_ms,
         **more,
     )
-
-
-def without_url_secrets(txn: TransactionBuilder, obj: O) -> O:
-    """Mask the secrets of URLs in the properties of a data set's version, with a warning. Others stay as they are."""
-    if not (isinstance(obj, Artifact) and obj.asset and obj.type != MODEL_TYPE):
-        return obj
-    given = {name: value for name, value in obj.custom.items() if name != MANIFEST}
-    masked = {name: new for name, value in given.items() if encode(new := redact_nested_urls(value)) != encode(value)}
-    if not masked:
-        return obj
-    txn.warnings.append(f"a URL's password, token or signature is never stored, and is masked in: {', '.join(masked)}")
-    return msgspec.structs.replace(obj, custom=obj.custom | masked, properties=obj.custom | masked)
 
 
 def updated_object(typedef: TypeDef, before: O, changes: Mapping[str, Any], **more: Any) -> O:

@@ -221,7 +221,7 @@ class ConflictResolver:
         misfits = []
         for name, value in record.properties.items():
             try:
-                validate_properties(typedef, {name: unescape_floats(value)})
+                validate_properties(typedef, {name: unescape_floats(value)}, exact=True)
             except InvalidValue:
                 misfits.append(name)
         if misfits:

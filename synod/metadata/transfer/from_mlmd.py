@@ -31,6 +31,7 @@ from synod.metadata.model import (
     Kind,
     ValueType,
 )
+from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
 from synod.metadata.storage.codec import encode
 from synod.metadata.transfer.databases import (
@@ -173,12 +174,12 @@ def _objects(
             type=names[row["type_id"]],
             name=row["name"] or None,
             external_id=_optional(row, "external_id"),
-            properties=properties,
-            custom=custom,
+            properties=without_url_secrets(properties),
+            custom=without_url_secrets(custom),
             create_time_ms=row["create_time_since_epoch"] or 0,
             update_time_ms=row["last_update_time_since_epoch"] or 0,
             state=mapped or {"artifact": LIVE, "execution": COMPLETE}.get(kind, ""),
-            uri=(row["uri"] or "") if kind == "artifact" else "",
+            uri=without_url_secrets({"uri": row["uri"] or ""})["uri"] if kind == "artifact" else "",
         )
 
 

@@ -231,6 +231,7 @@ class ObjectLoader:
             properties=unescape_floats(record.properties),
             custom=unescape_floats(record.custom),
             create_time_ms=record.create_time_ms,
+            exact=True,  # an export or a backup comes back whole, and the readers of other sources mask secrets
             **more,
         )
         created = replace(created, update_time_ms=record.update_time_ms or created.update_time_ms)

@@ -12,7 +12,7 @@ import msgspec
 
 from synod.metadata.backend import Backend
 from synod.metadata.mlflow.api import mapping
-from synod.metadata.mlflow.api.entities import ACTIVE, Experiment, Pair, ViewType, in_view
+from synod.metadata.mlflow.api.entities import ACTIVE, Experiment, Pair, ViewType, in_view, to_pairs
 from synod.metadata.mlflow.api.errors import MlflowError, already_exists, invalid, not_found
 from synod.metadata.mlflow.api.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
 from synod.metadata.mlflow.api.mapping import DEFAULT_EXPERIMENT_NAME
@@ -21,6 +21,7 @@ from synod.metadata.mlflow.api.validation import (
     EXPERIMENT_NAME_CHARACTERS_MAX,
     EXPERIMENT_TAG_CHARACTERS_MAX,
     LOCATION_CHARACTERS_MAX,
+    refuse_url_secret,
     remove_tag,
     require,
     validate_length,
@@ -157,7 +158,7 @@ class ExperimentStore:
         """Create an experiment and return its id. Raises `MlflowError`."""
         _validate_name(name)
         _validate_location(artifact_location)
-        validate_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX)
+        values = validate_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX)
         time_ms = now_ms()
         experiment = Experiment(
             experiment_id="",
@@ -166,7 +167,7 @@ class ExperimentStore:
             lifecycle_stage=ACTIVE,
             creation_time=time_ms,
             last_update_time=time_ms,
-            tags=list(tags),
+            tags=to_pairs(values),
         )
         return mlflow_experiment_id(await self.insert(experiment, with_default=True))
 
@@ -290,6 +291,7 @@ def _validate_name(name: str) -> str:
 
 def _validate_location(location: str) -> str:
     validate_length("The artifact location", location, LOCATION_CHARACTERS_MAX)
+    refuse_url_secret("The artifact location", location)
     try:
         parts = urlparse(location)
     except ValueError as error:

@@ -195,7 +195,7 @@ def to_dataset(artifact: Artifact) -> Dataset:
 
 def input_role(tags: Sequence[Pair]) -> str:
     """Return the role of an input edge: the context if that is the only tag, and otherwise the tags as JSON."""
-    values = {each.key: each.value or "" for each in tags}
+    values = {each.key: redact_urls(each.value or "") for each in tags}
     context = values.get(CONTEXT_TAG, "")
     if not values or (len(values) == 1 and context and not context.startswith("{")):
         return context

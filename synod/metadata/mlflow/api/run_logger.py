@@ -40,6 +40,7 @@ from synod.metadata.mlflow.api.validation import (
 )
 from synod.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, Point
 from synod.metadata.model.identifiers import MODEL_PREFIX, PARENT_TAG
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.params import decode_param, write_params
 from synod.metadata.objects.spellings import format_param, parse_param, spelling_of
 from synod.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
@@ -191,7 +192,7 @@ class RunLogger:
 
     async def log_model(self, run_id: str, model_json: str) -> None:
         """Append the description of a model to the run's history tag, as clients before MLflow 3 do."""
-        entry = _model_history_entry(require("model_json", model_json))
+        entry = _model_history_entry(redact_urls(require("model_json", model_json)))
 
         async def write(txn: TransactionBuilder, run: Execution) -> None:
             try:

@@ -35,6 +35,7 @@ from synod.metadata.model.identifiers import (
     padded_native_id,
 )
 from synod.metadata.objects.properties import merge_properties, validate_name
+from synod.metadata.objects.tags import mask_tags
 from synod.metadata.runs.attempts.creation import write_reported_run
 from synod.metadata.runs.lifecycle import editing, trash
 from synod.metadata.runs.lifecycle.experiments import experiments_of, read_experiments
@@ -141,6 +142,7 @@ class RunStore:
             )
             for each in tags
         }
+        values = mask_tags(values)
         validate_tag_names(values)
         tagged = values.pop(RUN_NAME_TAG, "")
         name = name or tagged or f"{secrets.choice(_ADJECTIVES)}-{secrets.choice(_NOUNS)}-{secrets.randbelow(1000)}"

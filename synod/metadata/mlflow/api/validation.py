@@ -10,6 +10,8 @@ from typing import Final
 from synod.metadata.backend import Backend
 from synod.metadata.mlflow.api.entities import Pair
 from synod.metadata.mlflow.api.errors import invalid, not_found
+from synod.metadata.model.redaction import redact_urls
+from synod.metadata.objects.tags import mask_tags
 from synod.metadata.storage.transaction import TransactionBuilder
 
 KEY_CHARACTERS_MAX: Final = 250
@@ -56,16 +58,27 @@ def validate_key(what: str, key: str) -> str:
 
 
 def validate_pairs(what: str, pairs: Iterable[Pair], most: int) -> dict[str, str]:
-    """Return parameters or tags as a dict; of a repeated key, the last. Raises `MlflowError`."""
-    return {
+    """Return parameters or tags as a dict, with masked URLs; of a repeated key, the last. Raises `MlflowError`."""
+    values = {
         validate_key(what, each.key): validate_length(f"The value of the {what} {each.key!r}", each.value or "", most)
         for each in pairs
     }
+    return mask_tags(values)
 
 
 def truncate_pairs(what: str, pairs: Iterable[Pair], most: int) -> dict[str, str]:
     """Like `validate_pairs`, but cut long values, as MLflow does for the parameters and tags of a run."""
-    return {validate_key(what, each.key): (each.value or "")[:most] for each in pairs}
+    values = mask_tags({validate_key(what, each.key): each.value or "" for each in pairs})
+    return {key: value[:most] for key, value in values.items()}
+
+
+def refuse_url_secret(what: str, location: str) -> None:
+    """Raise `MlflowError` if the location of files has a secret, because masking it would make them unreadable."""
+    if (masked := redact_urls(location)) != location:
+        raise invalid(
+            f"{what} {masked} has a password, a token or a signature, which is never stored. "
+            "Leave it out, and give the clients their credentials in their environment."
+        )
 
 
 def validate_count(what: str, count: int, most: int) -> None:

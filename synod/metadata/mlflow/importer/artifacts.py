@@ -17,6 +17,7 @@ from synod.metadata.mlflow.importer.job import ImportJob, is_name
 from synod.metadata.mlflow.importer.moves import MovedFiles
 from synod.metadata.model import Artifact
 from synod.metadata.model.identifiers import PROXY
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.database import PREFIX
 from synod.metadata.storage.file_paths import confined_directory
@@ -55,7 +56,7 @@ class ArtifactCopier:
         """
         uri = self.moves.locate(uri)
         if not self.enabled or not uri:
-            return uri, []
+            return self._keep(uri), []
         proxied = proxied_path(uri) is not None
         new_uri = uri if proxied and not self.directory else PROXY + self.directory + path
         origin, target = self._theirs.to_native(uri), self._ours.to_native(new_uri)
@@ -72,14 +73,20 @@ class ArtifactCopier:
                     return uri, []
                 problem = "not found, so nothing was logged or the files are on another machine; the URI stays"
             except (ContentError, OSError) as error:
-                self._job.conflict(f"the files at {uri} were not all copied: {error}")
+                self._job.conflict(redact_urls(f"the files at {uri} were not all copied: {error}"))
                 problem = "see the conflicts"
             else:
                 self._proxied[True] += proxied
                 self._job.count("files", added=added, there=len(files) - added)
                 return new_uri, files
         self._job.report.left_out[f"directories of artifacts: {problem}"] += 1
-        return uri, []
+        return self._keep(uri), []
+
+    def _keep(self, uri: str) -> str:
+        """Return the URI to store for files that stay where they are."""
+        if (masked := redact_urls(uri)) != uri:
+            self._job.report.left_out["passwords and signatures in the URIs of artifacts that were not copied"] += 1
+        return masked
 
     async def read(self, uri: str, name: str, size_max: int) -> bytes:
         """Return a file of a directory, even if copying is not enabled. Raises `ContentError` or `OSError`."""

@@ -35,6 +35,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.errors import NotFound, UnitTooLarge, UnknownType
 from synod.metadata.model.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.properties import merge_properties
 from synod.metadata.uploads.locations import proxied_path
 
@@ -248,7 +249,7 @@ class ExperimentImporter:
 
     def _location(self, row: Row) -> str:
         """Return where new runs keep their files. When the files are copied, that is the artifact root."""
-        location = self._copier.moves.locate(row["artifact_location"])
+        location = redact_urls(self._copier.moves.locate(row["artifact_location"]))
         return "" if self._copier.directory or (self._copier.enabled and proxied_path(location) is None) else location
 
     async def _set_location(self, here: Context, row: Row, *, first: bool) -> Context:

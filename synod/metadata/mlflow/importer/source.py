@@ -12,12 +12,17 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from synod.metadata.mlflow.importer.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
 from synod.metadata.model.identifiers import is_external_run_id
+from synod.metadata.model.redaction import redact_nested_urls
+from synod.metadata.objects.tags import PROMPT_TAGS
 from synod.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
 
 Row: TypeAlias = dict[str, Any]
 """A row by column. A column that the schema lacks reads as None."""
 
 PAGE_ROWS: Final = 256
+
+_LOCATION_COLUMNS: Final = frozenset({"artifact_uri", "artifact_location", "source", "storage_location"})
+"""Copying the files needs the credentials in these. They are masked where they are stored."""
 
 
 class BulkReader(Protocol):
@@ -98,7 +103,7 @@ class SourceDatabase:
         where = "".join(f" AND +{name} = ?" for name in equal)
         query = f"SELECT rowid AS row_number, * FROM {table} WHERE rowid > ?{where} ORDER BY rowid LIMIT {PAGE_ROWS}"  # noqa: S608
         while table in self.tables and (page := self._db.execute(query, (last, *equal.values())).fetchall()):
-            yield from map(_to_row, page)
+            yield from map(_to_masked_row, page)
             last = page[-1]["row_number"]
 
     def rows(self, table: str, **equal: object) -> list[Row]:
@@ -108,7 +113,7 @@ class SourceDatabase:
         given = {name: value for name, value in equal.items() if value is not None}
         where = " AND ".join(f"{name} = ?" for name in given) or "0"
         query = f"SELECT * FROM {table} WHERE {where} ORDER BY rowid"  # noqa: S608
-        return list(map(_to_row, self._db.execute(query, tuple(given.values()))))
+        return list(map(_to_masked_row, self._db.execute(query, tuple(given.values()))))
 
     def first(self, table: str, **equal: object) -> Row | None:
         """Return a row that has the given values, or None."""
@@ -158,3 +163,11 @@ def metric_value(stored: object, *, is_nan: object = False) -> float:
 
 def _to_row(row: sqlite3.Row) -> Row:
     return defaultdict(lambda: None, dict(row))
+
+
+def _to_masked_row(stored: sqlite3.Row) -> Row:
+    """Return a row without the secrets of its URLs, except in a prompt's text."""
+    row = _to_row(stored)
+    if row.get("key") not in PROMPT_TAGS:
+        row.update({name: redact_nested_urls(value) for name, value in row.items() if name not in _LOCATION_COLUMNS})
+    return row

@@ -35,6 +35,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.errors import AlreadyExists
 from synod.metadata.model.identifiers import MODEL_PREFIX, PROXY
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.pin_records import PointerName
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -233,6 +234,7 @@ class VersionImporter:
         if match := _VERSION_URI.fullmatch(source):
             source = f"models:/{self._models.name_here(match[1])}/{match[2]}"
         storage, files = await self._locate(self._moves.locate(storage), row["run_id"])
+        source, storage, files = map(redact_urls, (source, storage, files))
         details = mapping.VersionDetails(
             source=source,
             storage_location="" if storage == source else storage,

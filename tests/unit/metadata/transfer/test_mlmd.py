@@ -72,6 +72,14 @@ async def test_every_kind_of_value_is_imported(md, tmp_path):
     }
 
 
+async def test_the_secret_of_a_url_is_masked(md, tmp_path):
+    url = "https://ada:HIDDEN@host/a"
+    changes = custom("source", "string_value", f"'{url}'") + f"UPDATE Artifact SET uri = '{url}';"
+    await import_records(md, read_mlmd(database(tmp_path / "db", changes)))
+    model = await md.by_name("Model", "m1")
+    assert model.uri == model.custom["source"] == "https://ada:REDACTED@host/a"
+
+
 async def test_what_does_not_fit_is_nested_or_counted(md, tmp_path):
     changes = "".join(custom(f"p{n:03}", "int_value", n) for n in range(300))
     changes += custom("n" * 200, "int_value", 1) + custom("huge", "string_value", "hex(zeroblob(200000))")

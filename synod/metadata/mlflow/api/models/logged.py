@@ -36,6 +36,7 @@ from synod.metadata.model import (
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.model.homes import find_other_home
 from synod.metadata.model.identifiers import MODEL_PREFIX, mlflow_home_id
+from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.spellings import parse_param, spelling_of
@@ -312,4 +313,4 @@ def _validate_params(params: Sequence[Pair]) -> dict[str, str]:
         validate_name("the key of a parameter", each.key)
         if len((each.value or "").encode()) > VALUE_BYTES_MAX:
             raise invalid(f"The parameter {each.key!r} exceeds the maximum length of {VALUE_BYTES_MAX} bytes.")
-    return {each.key: each.value or "" for each in params}
+    return without_url_secrets({each.key: each.value or "" for each in params})

@@ -33,7 +33,8 @@ from synod.metadata.model import (
     author_of,
 )
 from synod.metadata.model.identifiers import MODEL_PREFIX
-from synod.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
+from synod.metadata.model.redaction import redact_urls
+from synod.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, mask_tags, tag_bytes_max
 
 VERSIONS_TAG: Final = "mlflow.modelVersions"
 """On a logged model: the versions that were registered from it, as JSON."""
@@ -186,7 +187,7 @@ def validate_model_tags(tags: Iterable[Pair], description: str | None = None) ->
     found = validate_tag_sizes(to_pairs(validate_pairs("tag", tags, PROMPT_CHARACTERS_MAX)))
     if description is None:
         return found
-    return {DESCRIPTION_TAG: _validate_size("A description", description), **found}
+    return {DESCRIPTION_TAG: _validate_size("A description", redact_urls(description)), **found}
 
 
 def validate_tag_sizes(tags: Iterable[Pair]) -> dict[str, str]:
@@ -198,7 +199,7 @@ def validate_tag_sizes(tags: Iterable[Pair]) -> dict[str, str]:
         found[each.key] = _validate_size(
             f"The value of the tag {each.key!r}", each.value or "", tag_bytes_max(each.key)
         )
-    return found
+    return mask_tags(found)
 
 
 def _validate_size(what: str, text: str, limit: int = TAG_BYTES_MAX) -> str:

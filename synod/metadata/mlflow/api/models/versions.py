@@ -21,8 +21,10 @@ from synod.metadata.mlflow.api.models.reader import RegistryReader
 from synod.metadata.mlflow.api.models.registered import RegisteredModelStore
 from synod.metadata.mlflow.api.models.sources import Source, SourceResolver, prompt_source
 from synod.metadata.mlflow.api.runs import RunStore
+from synod.metadata.mlflow.api.validation import refuse_url_secret
 from synod.metadata.model import DESCRIPTION_TAG, DETAILS_PROPERTY, Artifact, Asset, now_ms
 from synod.metadata.model.errors import Referenced
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from synod.metadata.runs.lifecycle.belongings import read_copied_dependencies
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
@@ -71,6 +73,7 @@ class ModelVersionStore:
         ``find_files`` gives it a manifest. It is called for a valid source that is not another version.
         """
         native_tags = mapping.validate_model_tags(tags, description)
+        refuse_url_secret("The source", source)
 
         async def build(txn: TransactionBuilder) -> tuple[Artifact, mapping.VersionDetails]:
             if is_prompt(native_tags):
@@ -97,7 +100,7 @@ class ModelVersionStore:
                 source=found.uri,
                 storage_location="" if storage == found.uri else storage,
                 run_id=found.run_id,
-                run_link=run_link,
+                run_link=redact_urls(run_link),
             )
             custom = mapping.details_property(details)
             shared = (
@@ -118,8 +121,8 @@ class ModelVersionStore:
 
     async def update(self, name: str, number: str, description: str | None) -> ModelVersion:
         """Set or remove the description."""
-        mapping.validate_model_tags((), description)
-        await self._tag(name, number, {DESCRIPTION_TAG: description}, now_ms())
+        tags = mapping.validate_model_tags((), description)
+        await self._tag(name, number, {DESCRIPTION_TAG: tags.get(DESCRIPTION_TAG)}, now_ms())
         return await self._reader.version(name, number, self._db.newest_revision)
 
     async def set_tag(self, name: str, number: str, key: str, value: str) -> None:

@@ -1,0 +1,83 @@
+"""No way into the store keeps the secret of a URL."""
+
+import json
+
+import pytest
+
+from replica.client import connect
+from synod.metadata import Metadata
+from synod.metadata.mlflow.api.entities import Dataset, DatasetInput, Pair
+from synod.metadata.mlflow.api.errors import MlflowError
+from synod.metadata.model.redaction import redact_urls
+from tests.unit.metadata.mlflow.importer.mlflow_sources import FIRST, MORE, bring, census, checked_store, database
+
+URL = "sftp://ada:HIDDEN@127.0.0.1:1/a?sig=HIDDEN"
+MASKED = URL.replace("HIDDEN", "REDACTED")
+PAIRS = [Pair("source", URL)]
+
+store = pytest.fixture(checked_store)
+
+
+def leaks(items):
+    return [item.key for item in items if b"HIDDEN" in item.key + item.value]
+
+
+def test_properties_and_tags_are_masked(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path))
+    with connect("memory:") as connected:
+        md = Metadata(connected)
+        md.define_type("Data", properties={"source": str})
+        md.define_type("Train", kind="execution", properties={"source": str})
+        data = md.put_artifact("Data", properties={"source": URL}, custom={"all": [{"url": URL}]})
+        assert (data.properties, data.custom) == ({"source": MASKED}, {"all": [{"url": MASKED}]})
+        md.update(data, custom={"other": URL})
+        md.tag(data, {"source": URL})
+        md.draft("model", "m", properties={"source": URL})
+        with md.execution("Train", properties={"source": URL}) as run:
+            run.set(custom={"source": URL})
+        assert md.tags(data) == {"source": MASKED}
+        assert leaks(connected.range("")) == []
+    assert "is masked in: source" in caplog.text
+
+
+async def test_what_mlflows_clients_log_is_masked_and_a_location_is_refused(store):
+    experiment = await store.experiments.create("e", tags=PAIRS)
+    await store.experiments.set_tag(experiment, Pair("other", URL))
+    run = (await store.runs.create(experiment, tags=PAIRS)).info.run_id
+    for _ in range(2):  # a retry logs the same value
+        await store.logger.log_batch(run, params=PAIRS, tags=[Pair("other", URL)])
+    await store.logger.log_inputs(run, [DatasetInput(Dataset("d", "1", "http", URL), PAIRS)], [])
+    model = (await store.logged_models.create(experiment, params=PAIRS, tags=PAIRS)).info.model_id
+    await store.logged_models.set_tags(model, [Pair("other", URL)])
+    await store.registry.models.create("m", PAIRS, URL)
+    await store.registry.versions.create("m", "s3://bucket/m", tags=PAIRS, run_link=URL, description=URL)
+    assert (await store.registry.versions.update("m", "1", f"see {URL}")).description == f"see {MASKED}"
+    for refused in (store.experiments.create("f", URL), store.registry.versions.create("m", URL)):
+        with pytest.raises(MlflowError, match="REDACTED has a password"):
+            await refused
+    assert leaks([item async for item in store.metadata.store.range("")]) == []
+
+
+async def test_an_import_from_mlflow_is_masked_and_can_be_repeated(store, tmp_path):
+    place = database(
+        tmp_path / "mlflow.db",
+        f"""{MORE}
+        UPDATE experiments SET artifact_location = '{URL}';
+        UPDATE runs SET artifact_uri = '{URL}';
+        UPDATE logged_models SET artifact_location = '{URL}';
+        UPDATE model_versions SET source = '{URL}', storage_location = '{URL}', description = '{URL}';
+        INSERT INTO params VALUES ('source', '{URL}', '{FIRST}');
+        INSERT INTO tags VALUES ('source', '{URL}', '{FIRST}');
+        """,
+    )
+    await bring(store, place)
+    first = await census(store.metadata)
+    assert not (await bring(store, place)).conflicts
+    assert await census(store.metadata) == first
+    assert (await store.metadata.params(FIRST))["source"] == MASKED
+    assert leaks([item async for item in store.metadata.store.range("")]) == []
+
+
+def test_a_url_in_json_ends_at_its_quotation_mark():
+    text = json.dumps({"a": ["http://host", "x@y"], "b": "http://host:80", "c": "x@y"}, separators=(",", ":"))
+    assert redact_urls(text) == text
