@@ -32,6 +32,8 @@ POWERS_SHARE_MIN: Final = 0.8
 SUBGROUP_ROWS_MIN: Final = 20
 MINORITY_SHARE_MIN: Final = 0.15
 """So many residuals are one-sided if less than this share of them have the rarer sign."""
+SKEW_DEVIATIONS: Final = 2.5
+"""A band of residuals is one-sided if it exceeds its mirror image by this many standard deviations."""
 
 KEY_SHARE: Final = 0.99
 EXACT_SHARE: Final = 0.75
@@ -80,6 +82,9 @@ def _score_column(amounts: Amounts, k: int) -> Floats:
         is_clear = scores >= CLEAR_SCORE
         if not is_clear.any() or _is_subgroup(fit, is_clear):
             continue
+        scores[_find_skewed_tail(fit, sizes[is_clear].min())] = 0
+        if not (is_clear := scores >= CLEAR_SCORE).any():
+            continue
         if is_clear[~np.isnan(sizes)].mean() <= (CLEAR_SHARE_MAX if fit.is_close else LOOSE_SHARE_MAX):
             # Powers of ten are no sign that smaller residuals are amounts from other rows.
             are_powers = discrepancies is sizes and fit.is_power_of_ten[is_clear].mean() > 0.5
@@ -98,6 +103,24 @@ def _is_subgroup(fit: Fit, is_clear: Bits) -> bool:
     if len(others) < max(SUBGROUP_ROWS_MIN, is_clear.sum() / 2):
         return False
     return bool(min(np.mean(others > 0), np.mean(others < 0)) < MINORITY_SHARE_MIN)
+
+
+def _find_skewed_tail(fit: Fit, clear: float) -> Bits:
+    """Return the cells in a tail that the correct residuals have on one side only, as acceptance rates have.
+
+    Amounts from other rows fill both sides alike. Those in another unit fill one side, but stand apart from the rest.
+    So the tail goes on for as long as each doubling of the residual is one-sided, and has a full band below it.
+    """
+    others, is_tail = np.where(fit.is_power_of_ten, np.nan, fit.residuals), np.zeros(len(fit.residuals), dtype=bool)
+    for side in (others, -others):
+        end = clear
+        while True:
+            mirrored, _, below, within = np.histogram(side, [-2 * end, -end, end / 2, end, 2 * end])[0]
+            if within - mirrored <= SKEW_DEVIATIONS * np.sqrt(within + mirrored) or 2 * below < within:
+                break
+            end *= 2
+            is_tail |= (side > 0) & (side < end)
+    return is_tail
 
 
 def _may_be_keys(amounts: Amounts, k: int) -> bool:

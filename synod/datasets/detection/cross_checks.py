@@ -91,8 +91,8 @@ def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
             yield _Suspects(place, scores[:, at].copy(), offsets)
             # Labels of other errors make the classifier drop its anomalies, most of which are indeed correct.
             # Those that the regression doubts too are kept, if clear errors or labels show that the column has wrong
-            # amounts. Otherwise they are its long tail.
+            # amounts. Otherwise, or if they outnumber the clear errors, they are its long tail.
             is_clear = scores[:, at] >= CLEAR_SCORE
             is_doubted = is_unusual[:, at] & is_anomalous[place] & ~is_clear
-            odds = SOUND_ODDS if is_clear.sum() >= CLEAR_CELLS_MIN else UNPROVEN_ODDS
+            odds = SOUND_ODDS if is_clear.sum() >= max(CLEAR_CELLS_MIN, is_doubted.sum()) else UNPROVEN_ODDS
             yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, np.where(is_doubted, offsets, np.nan), odds)

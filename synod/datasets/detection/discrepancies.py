@@ -26,6 +26,8 @@ CLEAR_CELLS_MIN: Final = 4
 """Fewer clear cells say too little about the number of errors to suspect any others."""
 RECALL_WEIGHT: Final = 9.0
 """The ranking is cut at the best expected F3 score, because a missed error costs more than a review."""
+TAIL_FACTOR: Final = 2.0
+"""If the unusual cells outnumber the errors by more, the correct cells have a tail, and the cut is at the best F1."""
 BAND: Final = 2 / 3
 DENSITY_MAX: Final = 0.5
 """It is cut earlier if the band from the first fraction of the cut up to it holds more cells than the second share of
@@ -80,7 +82,8 @@ def score_discrepancies(discrepancies: Floats, of_errors: Floats, *, tail: Tail,
         return scores
     ranked = -np.sort(-discrepancies[discrepancies > ordinary])
     recalls = 1 - np.searchsorted(of_errors, ranked) / len(of_errors)
-    f_scores = recalls / (RECALL_WEIGHT * errors + np.arange(1, len(ranked) + 1))
+    weight = RECALL_WEIGHT if len(ranked) <= TAIL_FACTOR * errors else 1
+    f_scores = recalls / (weight * errors + np.arange(1, len(ranked) + 1))
     if (clear_count := (ranked >= clear).sum()) >= CLEAR_CELLS_MIN:
         cuts, known = ranked[clear_count : f_scores.argmax() + 1], np.sort(discrepancies)
         # Within the correct cells' tail, each step down holds more cells than the one before.

@@ -97,6 +97,20 @@ def test_empty_rows_do_not_make_a_second_relation_look_rare():
     assert not check(table)[3].any()
 
 
+def test_a_tail_on_one_side_is_no_error_but_a_cluster_apart_from_it_is():
+    rng = np.random.default_rng(0)
+    applied = rng.lognormal(7, 1, 800).round()
+    accepted = (applied * 0.8 * rng.lognormal(0, 0.05, 800)).round()
+    selective, tripled = accepted.copy(), accepted.copy()
+    selective[:30] = (accepted[:30] * np.exp(-np.linspace(0.3, 0.9, 30))).round()
+    selective[-30:] *= 10
+    tripled[:12] *= 3
+    found = check({"applied": applied, "accepted": selective})
+    assert found[:, -30:].any(axis=0).all()
+    assert not found[:, :30].any()
+    assert check({"applied": applied, "accepted": tripled})[:, :12].any(axis=0).all()
+
+
 def test_whole_minutes_that_fill_their_range_are_no_codes():
     rng = np.random.default_rng(0)
     distance = rng.lognormal(6.5, 0.6, 2000).round()
