@@ -76,6 +76,9 @@ class Storage(Protocol):
     def state_bytes(self) -> int:
         """Return the size of the state on disk."""
 
+    def state_file_bytes(self) -> int:
+        """Like `state_bytes`, with the free pages that defragmenting gives back."""
+
 
 class Store:
     """The replicated store as a gateway uses it. Runs on the replica's event loop."""

@@ -60,6 +60,12 @@ def count(history: History, first: bytes, last: bytes, revision: int, *, system:
     return total
 
 
+def count_live(history: History) -> int:
+    """Count all current keys but the system's, from the directory of an index that is ready."""
+    history.index_queued_puts()
+    return sum(history.index.live.count(*span) for span in _spans(b"", b"", system=False))
+
+
 class Scan:
     """A cursor over the keys of ``[first, last)`` as they were at ``revision``."""
 

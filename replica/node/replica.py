@@ -224,6 +224,8 @@ class Replica:
             **({} if gateway is None else gateway.http_handlers()),
         )
         server.on_call_ended = self.engine.requests.call_ended
+        server.on_stream_opened = self.engine.requests.stream_opened
+        server.traffic = self.engine.metrics.client_traffic
         server.descriptors_max = _descriptors_for_clients()
         forwarder = Forwarder(self.engine, self.links.transport, self.engine.pause.awaits_failover)
         listeners = self.engine.listeners

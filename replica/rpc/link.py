@@ -41,6 +41,15 @@ _CALL_OVERHEAD_BYTES: Final = 256
 """A typical upper bound on the framing and header bytes of one call."""
 
 
+class Traffic:
+    """Counts the bytes of one or more connections."""
+
+    __slots__ = ("received", "sent")
+
+    def __init__(self) -> None:
+        self.received = self.sent = 0
+
+
 class Link(asyncio.Protocol):
     """The asyncio protocol of one HTTP/2 connection, on the client or the server."""
 
@@ -55,6 +64,7 @@ class Link(asyncio.Protocol):
         keepalive_timeout_s: float = KEEPALIVE_TIMEOUT_S,
     ) -> None:
         self.loop = loop
+        self.traffic = Traffic()
         self.peer = ""
         """The peer's address, in gRPC's notation."""
         self.local: SocketAddress | None = None
@@ -107,7 +117,8 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._received_since_check = True
-        self._arrived = len(data)
+        self._arrived = size = len(data)
+        self.traffic.received += size
         self._caller_flushes = True
         try:
             # Windows's event loop passes a bytearray in some Python versions.
@@ -205,6 +216,7 @@ class Link(asyncio.Protocol):
         if transport is None or not out:
             return
         size = self._out_bytes
+        self.traffic.sent += size
         self._out, self._out_bytes = [], 0
         if len(out) == 1:
             transport.write(out[0])

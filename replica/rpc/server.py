@@ -26,7 +26,7 @@ from .detection import Http1, ProtocolDetector
 from .handlers import CallDetails, Context
 from .headers import Request
 from .http import HttpStream
-from .link import Link, SocketAddress
+from .link import Link, SocketAddress, Traffic
 from .status import Status
 from .stream import Receiver
 from .tls import HTTP1, HTTP2, Contexts
@@ -74,6 +74,10 @@ class Server:
         """A new connection is closed at once if the process has this many files open."""
         self.on_call_ended: Callable[[Call], None] | None = None
         """Called once for each call that has passed the guard, however it ends."""
+        self.on_stream_opened: Callable[[str], None] | None = None
+        """Called with the path of each call to a handler that streams its responses."""
+        self.traffic = Traffic()
+        """The bytes of all HTTP/2 connections."""
         self._refusing = False
         self._guard = guard
         self._http1 = http1
@@ -126,6 +130,8 @@ class Server:
             call.is_known = False
             call.end(Status.UNIMPLEMENTED, f"there is no method {call.path}")
         else:
+            if handler.response_streaming and self.on_stream_opened is not None:
+                self.on_stream_opened(call.path)
             call.receiver = context = Context(call, handler)
             self._handler_tasks.add(context.task)
             context.task.add_done_callback(self._handler_tasks.discard)
@@ -291,6 +297,7 @@ class ServerLink(Link):
     def __init__(self, server: Server, loop: asyncio.AbstractEventLoop, **options: Any) -> None:
         super().__init__(loop, client=False, stream_class=Call, **options)
         self._server = server
+        self.traffic = server.traffic
         if server.http2 is not None:
             self.connection.accept_http = partial(self._accept_http, server.http2)
 

@@ -101,6 +101,8 @@ class LinkCounters(msgspec.Struct):
     """Lost to an injected fault."""
     repeats: int = 0
     """Not sent, because an identical message was still on its way."""
+    round_trips: int = 0
+    """Those that were measured."""
 
 
 class PeerLink:
@@ -548,6 +550,7 @@ class PeerLink:
         while timed and timed[0] <= sent_us:
             timed.popleft()
         self.round_trips.append(sample_s)
+        self.counters.round_trips += 1
         if self.round_trip_s is None:
             self.round_trip_s = sample_s
         else:

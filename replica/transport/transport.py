@@ -12,7 +12,7 @@ import contextlib
 import itertools
 import random
 import time
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -67,6 +67,8 @@ class PeerState(msgspec.Struct, frozen=True, kw_only=True):
     queued_messages: int
     counters: LinkCounters
     """The link's live counters."""
+    round_trips_s: Sequence[float] = ()
+    """The latest samples, of which `round_trip_s` is the smoothed value."""
 
 
 class Transport:
@@ -264,6 +266,7 @@ class Transport:
                 heard=replica in arrived,
                 problem=link.problem,
                 round_trip_s=link.round_trip_s,
+                round_trips_s=link.round_trips,
                 queued_messages=link.queued_messages,
                 counters=link.counters,
             )

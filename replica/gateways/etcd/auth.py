@@ -39,8 +39,6 @@ class AuthService:
         self._access = store.engine.access
         self._authorizer = store.authorizer
         self._headers = headers
-        self.logins = {"OK": 0, "InvalidArgument": 0, "ResourceExhausted": 0}
-        """Login attempts, by gRPC status."""
 
     async def authenticate(self, request: pb.AuthenticateRequest, caller: Caller) -> pb.AuthenticateResponse:
         """Verify a name and password, and return a token that every replica accepts."""
@@ -51,18 +49,14 @@ class AuthService:
         try:
             token = await self._access.login(request.name, request.password, caller.peer, ttl_s)
         except TooManyAttempts as denied:
-            self.logins["ResourceExhausted"] += 1
             raise errors.too_many_attempts(denied) from None
         except LoginShed:
-            self.logins["ResourceExhausted"] += 1
             if not errors.is_go_client(caller.metadata):
                 raise
             await asyncio.sleep(REOPEN_INTERVAL_S)
             raise errors.RETRY_ELSEWHERE.error() from None  # its release 3.4 repeats a login after no other error
         except AccessDenied:
-            self.logins["InvalidArgument"] += 1
             raise errors.AUTH_FAILED.error() from None
-        self.logins["OK"] += 1
         return pb.AuthenticateResponse(header=self._headers.now(), token=token)
 
     async def status(self, _request: pb.AuthStatusRequest, _caller: Caller) -> pb.AuthStatusResponse:

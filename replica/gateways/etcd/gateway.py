@@ -28,6 +28,7 @@ from .locks import LockService
 from .maintenance import MaintenanceService
 from .metrics import EtcdMetrics
 from .probes import Probes
+from .range_stream import RangeStreams
 from .wait_queues import WaitQueues
 from .watch import WatchService
 
@@ -41,14 +42,14 @@ class Gateway:
         """``authorize_member`` raises `RpcError` unless a call on the peer listener comes from a member."""
         self.store = Store(engine, peers, storage)
         headers = Headers(self.store)
-        auth = AuthService(self.store, headers)
         self.admission = AdmissionController(self.store)
         self.alarms = Alarms(self.store, headers, peers)
         self._queues = WaitQueues(self.store, self.alarms)
         self.methods = [
-            *auth.methods(),
+            *AuthService(self.store, headers).methods(),
             *self.alarms.methods(),
             *KVService(self.store, headers, self.alarms).methods(),
+            RangeStreams(self.store, headers).method(),
             *LeaseService(self.store, headers, self.alarms).methods(),
             *MaintenanceService(self.store, headers, lambda: nominal_leader(engine, peers)).methods(),
             *WatchService(self.store, headers).methods(),
@@ -62,7 +63,7 @@ class Gateway:
         self._forwarded.add_to(peers.listener)
         self.alarms.serve_peers(peers.listener, authorize_member)
         self.routes = HttpRouter(self.store, self.methods, self.admission, self._router, self.probes)
-        engine.metrics.registry.register(EtcdMetrics(engine.metrics, auth.logins))
+        engine.metrics.registry.register(EtcdMetrics(engine.metrics, self.methods))
 
     def add_to(self, server: Server) -> None:
         """Register the gRPC services on ``server``."""

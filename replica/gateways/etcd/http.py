@@ -177,6 +177,9 @@ class HttpRouter:
 
     async def _call(self, method: Method, request: Request, response: Response) -> None:
         caller, began, unary, status = _caller_of(request), monotonic(), None, Status.CANCELLED
+        log, path = self._store.engine.requests, f"/{method.service}/{method.name}"
+        if method.streams:
+            log.stream_opened(path)
         try:
             requests = list(messages.read(request.body, method.request))
             if method.streams:
@@ -194,7 +197,6 @@ class HttpRouter:
             status = failure.status
             _fail(response, failure)
         finally:
-            log, path = self._store.engine.requests, f"/{method.service}/{method.name}"
             if unary is None:
                 log.record_untimed(path, status)
             else:

@@ -55,7 +55,6 @@ class MaintenanceService:
 
     def _describe(self, leader: int) -> pb.StatusResponse:
         engine = self._store.engine
-        used = self._store.storage.state_bytes()
         problem = (
             engine.availability.reason
             or engine.health.why_not_ready(ignoring=[Check.SERVING])
@@ -65,8 +64,8 @@ class MaintenanceService:
         return pb.StatusResponse(
             header=self._headers.now(),
             version=VERSION,
-            dbSize=used,
-            dbSizeInUse=used,
+            dbSize=self._store.storage.state_file_bytes(),
+            dbSizeInUse=self._store.storage.state_bytes(),
             leader=leader,
             raftIndex=reach(engine.driver.status().decided) if engine.started else 0,
             raftTerm=self._headers.term,

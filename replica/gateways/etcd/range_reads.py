@@ -27,7 +27,7 @@ _SORT_FIELDS: Final[dict[int, Callable[[KeyValue], Any]]] = {
     pb.RangeRequest.VALUE: attrgetter("value"),
 }
 
-_KVS: Final = field_tag(pb.RangeResponse.KVS_FIELD_NUMBER)
+KVS: Final = field_tag(pb.RangeResponse.KVS_FIELD_NUMBER)
 _PREV_KVS: Final = field_tag(pb.DeleteRangeResponse.PREV_KVS_FIELD_NUMBER)
 
 _SORTED_ITEM_BYTES: Final = 320
@@ -36,7 +36,7 @@ _SORTED_ITEM_BYTES: Final = 320
 _ENCODED_ITEM_BYTES_MIN: Final = 10
 """An encoded item has at least this many bytes beside its key and value."""
 
-_ENCODED_ITEMS_PER_COST: Final = 2
+ENCODED_ITEMS_PER_COST: Final = 2
 
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -89,7 +89,7 @@ class KeySet:
             while items := self._single(part) if scan is None else (yield from scan.items(limit and limit - seen)):
                 seen += len(items)
                 wanted = consume(items)
-                yield meter.take() + len(items) // _ENCODED_ITEMS_PER_COST
+                yield meter.take() + len(items) // ENCODED_ITEMS_PER_COST
                 if not wanted or seen == limit:
                     return
                 if scan is None:
@@ -132,7 +132,7 @@ def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body
         nonlocal taken, may_overflow
         if filtered:
             items = [each for each in items if passes_filters(request, each)]
-        _encode(items[: wanted - taken], _KVS, body, memory, values=values)
+        _encode(items[: wanted - taken], KVS, body, memory, values=values)
         taken += len(items)
         if not (filtered or checked) and body.size > FIRST_BYTES // 2:
             may_overflow = before + body.size * wanted // taken > memory.bytes_max
@@ -203,7 +203,7 @@ def _sorted_items(
             items.append(held.pop(best)[2])
             size += _held_bytes(items[-1])
         memory.used -= size
-        _encode(items, _KVS, body, memory, values=not request.keys_only)
+        _encode(items, KVS, body, memory, values=not request.keys_only)
         yield len(items) + size // COST_BYTES
     return 0 < limit < matched
 
@@ -223,7 +223,13 @@ def add_previous(keys: KeySet, body: Body, memory: MemoryTracker) -> Steps[None]
 
 
 def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: MemoryTracker, *, values: bool) -> None:
-    """Append the items to ``body`` as a repeated field of `mvccpb.KeyValue`.
+    chunk = encode_items(items, tag, values=values)
+    memory.add(len(chunk))
+    body.add(chunk)
+
+
+def encode_items(items: list[KeyValue], tag: bytes, *, values: bool) -> bytes:
+    """Encode the items as a repeated field of `mvccpb.KeyValue`.
 
     Encoded manually, each value is copied once; with values of 2 KB that takes a third less CPU time than the library.
     """
@@ -243,6 +249,4 @@ def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: MemoryTracker
         )
         size += len(fields)
         parts += (tag, VARINTS[size] if size < SHORT_VARINTS else varint(size), fields, value)
-    chunk = b"".join(parts)
-    memory.add(len(chunk))
-    body.add(chunk)
+    return b"".join(parts)

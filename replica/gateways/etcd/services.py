@@ -140,6 +140,8 @@ class Method(msgspec.Struct, frozen=True):
     """Takes a request, and returns True if the call gets an audit line. Changes of users get theirs when applied."""
     find_refusal: Callable[[Any], str] | None = None
     """Takes a stream's response, and returns the reason if it refuses a request."""
+    level: int = 0
+    """The feature level from which every member has the method. Below it, a call is not forwarded."""
 
     def abandon(self, request: Message, state: CallState, delay_s: float = 0.0) -> None:
         """Undo what a call has left behind that has failed after it moved; see `Continuation.abandon`."""

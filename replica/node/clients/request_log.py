@@ -57,19 +57,23 @@ class RequestLog:
         else:
             self.record_untimed(call.path if call.is_known else UNKNOWN_METHOD, call.status)
 
+    def stream_opened(self, path: str) -> None:
+        """Implement `replica.rpc.Server.on_stream_opened`."""
+        self.methods[path].streams_opened += 1
+
     def record_untimed(self, path: str, status: Status) -> None:
         """Record the end of a stream, or of a call without a valid request."""
         method = self.methods[path]
-        method.untimed += 1
         if status:
             method.errors[status.name] += 1
+        method.untimed += 1
 
     def record_unary(self, path: str, request: Any, caller: Any, began: float, status: Status) -> None:
         """Record the end of a call with one protobuf ``request``. ``caller`` has the client's address as ``peer``."""
         method, seconds = self.methods[path], monotonic() - began
-        method.seconds.observe(seconds)
         if status:
             method.errors[status.name] += 1
+        method.seconds.observe(seconds)
         if seconds > SLOW_S and not path.startswith(_WAITING_BY_DESIGN):
             self.log_slow(
                 path,

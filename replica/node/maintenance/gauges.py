@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import resource
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from replica.consensus.frontiers import reach
 from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.layout import CorruptState
+from replica.kv.ranges import count_live
 from replica.node.availability import Condition
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.node.telemetry.peer_metrics import PeerMetrics
 from replica.system.platforms import peak_resident_bytes
 
 from .consistency_check import ConsistencyChecker
@@ -29,8 +33,11 @@ def sample_gauges(
     machine, sessions, metrics = engine.state.machine, engine.sessions, engine.metrics
     peers, inbound = links.transport.peers(), links.transport.inbound
     outbound = [peer.counters for peer in peers.values()]
-    written, log = disk.writer.statistics, disk.storage.log
-    metrics.round_trips = {peer: state.round_trip_s for peer, state in peers.items() if state.round_trip_s is not None}
+    written, log, state = disk.writer.statistics, disk.storage.log, disk.storage.state
+    metrics.peers = {replica: metrics.peers.get(replica) or PeerMetrics() for replica in peers}
+    for replica, peer in peers.items():
+        metrics.peers[replica].sample(peer)
+    metrics.round_trips = {peer: link.round_trip_s for peer, link in peers.items() if link.round_trip_s is not None}
     metrics.counted = dict(status.counters)
     metrics.protocol = manifest.configuration.protocol
     metrics.certificate_expiry = {
@@ -65,10 +72,13 @@ def sample_gauges(
         "log_tail_bytes": log.pending_bytes,
         "log_take_overs": log.checkpoints.count,
         "log_take_over_seconds": log.checkpoints.seconds,
-        "state_bytes": disk.storage.state.used_bytes,
+        "state_bytes": state.used_bytes,
+        "state_file_bytes": state.file_bytes,
+        "state_capacity_bytes": state.used_bytes + disk.storage.space.growth_bytes_max(state.usage()),
+        **_count_keys(engine),
         "peers_connected": sum(peer.connected for peer in peers.values()),
         "members_to_replace": sum(bool(links.validator.alarm(each)) for each in engine.driver.configuration.replicas),
-        "peer_messages_dropped": sum(link.dropped_down + link.dropped_full for link in outbound),
+        "peer_messages_dropped": sum(peer.dropped_messages for peer in metrics.peers.values()),
         "sessions": len(machine.sessions),
         "sessions_attached": sessions.attached,
         "operations_in_flight": sessions.writes.in_flight_operations,
@@ -97,6 +107,14 @@ def sample_gauges(
         "watch_bytes_untaken": engine.watches.unsent_bytes,
         "sync_inline": disk.writer.mode == "inline",
     }
+
+
+def _count_keys(engine: Engine) -> dict[str, int]:
+    """Return the gauge of the keys, if the replica has an index that counts them."""
+    if (machine := engine.state.ordered) is not None and machine.history.index.ready:
+        with suppress(CorruptState):  # the next read or scrub of that block stops the replica
+            return {"keys": count_live(machine.history)}
+    return {}
 
 
 def _resident_bytes() -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
@@ -194,12 +195,14 @@ class Checkpointer:
         self._committed_bytes = engine.loop.applier.queue.applied_bytes
         if engine.loop.halted:
             return
+        began = time.perf_counter()
         try:
             engine.state.checkpoint()
         except Exception as error:  # noqa: BLE001 - a timer may be the caller, and would swallow it
             engine.fail(error)
             return
         engine.metrics.checkpoints += 1
+        engine.metrics.checkpoint_seconds.observe(time.perf_counter() - began)
         if engine.state.machine.gc_pending and not (self._checkpointing or self._collecting.locked()):
             self._commit_in(self._jitter)  # no further write may trigger it: a full store accepts no puts
 

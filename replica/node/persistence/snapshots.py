@@ -352,6 +352,10 @@ class Snapshotter:
         """Return the size of the state on disk."""
         return self._disk.storage.state.used_bytes
 
+    def state_file_bytes(self) -> int:
+        """Like `state_bytes`, with the free pages that defragmenting gives back."""
+        return self._disk.storage.state.file_bytes
+
     def scratch_directory(self) -> Path:
         """Return a directory for temporary files, which every start empties."""
         return self._disk.storage.snapshots.staging

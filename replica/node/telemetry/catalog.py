@@ -8,6 +8,7 @@ from typing import NamedTuple
 from prometheus_client.registry import Collector
 
 from .metrics import GAUGES, NodeMetrics
+from .peer_metrics import PeerMetrics
 
 
 class MetricInfo(NamedTuple):
@@ -28,6 +29,7 @@ def metric_catalog(*collectors: Callable[[NodeMetrics], Collector]) -> list[Metr
     metrics = NodeMetrics()
     metrics.gauges, metrics.round_trips, metrics.counted = dict.fromkeys(GAUGES, 0), {0: 0.0}, {"NAME": 0}
     metrics.protocol, metrics.certificate_expiry = "NAME", {("peer", "leaf"): 0.0}
+    metrics.peers = {0: PeerMetrics()}
     for make in collectors:
         metrics.registry.register(make(metrics))
     return [

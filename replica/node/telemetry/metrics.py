@@ -16,9 +16,11 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from replica.consensus.notices import CampaignCause, StepDownCause
+from replica.rpc.link import Traffic
 
 from .health_state import HealthState
 from .histogram import Histogram
+from .peer_metrics import PeerMetrics
 from .request_metrics import RequestMetrics
 from .stages import STAGES, StageTracer
 
@@ -57,6 +59,9 @@ GAUGES: Final = {
     "log_take_overs": "Checkpoints of the write-ahead log into LMDB.",
     "log_take_over_seconds": "Time spent checkpointing the write-ahead log, apart from commits.",
     "state_bytes": "Bytes in use by the state.",
+    "state_file_bytes": "Bytes of the state on disk, with the free pages that defragmenting gives back.",
+    "state_capacity_bytes": "Size of the state at which its map or the disk is so full that writes are refused.",
+    "keys": "Live keys, without the system's. It is missing without a total order.",
     "peers_connected": "Peers that this replica can send to.",
     "members_to_replace": "Members whose data directory is known to have been rolled back to an older copy.",
     "peer_messages_dropped": "Messages to peers that were dropped because the link was down or full.",
@@ -145,6 +150,7 @@ class NodeMetrics(Collector):
         self.watches_ended_slow = 0
         self.iteration_seconds = Histogram(SECONDS)
         self.sync_seconds = Histogram(SECONDS)
+        self.checkpoint_seconds = Histogram(SECONDS)
         self.proposed_per_iteration = Histogram(SIZES)
         self.applied_per_iteration = Histogram(SIZES)
         self.loop_lag_seconds = Histogram(SECONDS)
@@ -154,6 +160,8 @@ class NodeMetrics(Collector):
         """The protocol's own counters."""
         self.round_trips: Mapping[int, float] = {}
         """Smoothed round-trip time by peer, in seconds."""
+        self.peers: Mapping[int, PeerMetrics] = {}
+        self.client_traffic = Traffic()
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(self)
         ProcessCollector(registry=self.registry)
@@ -163,6 +171,7 @@ class NodeMetrics(Collector):
         per_iteration = (
             self.iteration_seconds,
             self.sync_seconds,
+            self.checkpoint_seconds,
             self.proposed_per_iteration,
             self.applied_per_iteration,
         )
@@ -206,6 +215,7 @@ class NodeMetrics(Collector):
         for name, text, histogram in (
             ("turn_seconds", "Duration of a main loop iteration.", self.iteration_seconds),
             ("sync_seconds", "Duration of a group commit of the log.", self.sync_seconds),
+            ("state_commit_seconds", "Duration of the commit that ends a checkpoint.", self.checkpoint_seconds),
             ("proposed_per_turn", "Operations proposed per main loop iteration.", self.proposed_per_iteration),
             ("applied_per_turn", "Operations applied per main loop iteration.", self.applied_per_iteration),
             ("event_loop_lag_seconds", "Delay of an event loop timer, sampled at 10 Hz.", self.loop_lag_seconds),

@@ -14,19 +14,33 @@ from .histogram import Histogram
 UNKNOWN_METHOD: Final = "unknown"
 """The label of every method that the replica does not have, so that clients cannot create series."""
 
-_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class MethodMetrics:
     """The requests of one method."""
 
-    __slots__ = ("errors", "seconds", "untimed")
+    __slots__ = ("_succeeded", "errors", "seconds", "streams_opened", "untimed")
 
     def __init__(self) -> None:
-        self.seconds = Histogram(_SECONDS)
+        self.seconds = Histogram(SECONDS)
         self.untimed = 0
         """The requests that `seconds` does not count: streams, and those that were refused on arrival."""
         self.errors: Counter[str] = Counter()
+        self.streams_opened = 0
+        self._succeeded = 0
+
+    @property
+    def finished(self) -> int:
+        """The number of requests that have ended."""
+        return self.seconds.count + self.untimed
+
+    @property
+    def succeeded(self) -> int:
+        """Those without an error. It never falls, which Prometheus would take for a restart."""
+        finished = self.finished  # read first: an error is counted before its request
+        self._succeeded = max(self._succeeded, finished - sum(dict(self.errors).values()))
+        return self._succeeded
 
 
 class RequestMetrics:
@@ -51,7 +65,7 @@ class RequestMetrics:
         )
         for path, method in sorted(self.methods.copy().items()):
             name = path.removeprefix("/")
-            requests.add_metric([name], method.seconds.count + method.untimed)
+            requests.add_metric([name], method.finished)
             latency.add_metric([name], *method.seconds.buckets())
             for code, count in sorted(dict(method.errors).items()):
                 errors.add_metric([name, code], count)

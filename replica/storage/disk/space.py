@@ -85,6 +85,11 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     file_bytes: int
     """The size of the file, including free pages that LMDB will reuse."""
 
+    @property
+    def free_bytes(self) -> int:
+        """The size of those free pages."""
+        return max(0, self.file_bytes - self.used_bytes)
+
 
 class SpaceGuard:
     """Checks the free space of one data directory's file system and LMDB maps."""
@@ -122,6 +127,11 @@ class SpaceGuard:
             holds = max(FRESHNESS_MIN_S, self._margin_bytes / FILLING_BYTES_PER_S)
             self._fresh_until = now + min(self.freshness_s, holds)
         return self._reason_removing if removing else self._reason
+
+    def growth_bytes_max(self, usage: Usage) -> int:
+        """Return by how much an environment can grow until writes are rejected, at the last measured free space."""
+        on_disk = self.free_bytes - self._free_bytes_min + usage.free_bytes
+        return max(0, min(int(usage.map_bytes * MAP_USED_MAX) - usage.used_bytes, on_disk))
 
     def has_headroom(self) -> bool:
         """Return True if the file system and the maps are far from nearly full. The result is not cached."""
@@ -179,7 +189,7 @@ class SpaceGuard:
             if free < reserve * FREE_SHARE_REMOVING:
                 lacking += "even deletions are rejected: free space, or move the replica to a larger disk"
                 return lacking, lacking
-            reusable = min((max(0, usage.file_bytes - usage.used_bytes) for usage in usages), default=0)
+            reusable = min((usage.free_bytes for usage in usages), default=0)
             if free < reserve * FREE_SHARE_REUSING or free + reusable < reserve:
                 reason = lacking + "free space, delete data and compact, or move the replica to a larger disk"
         return reason, None

@@ -447,3 +447,8 @@ class StackedStore:
     def used_bytes(self) -> int:
         """The total size of all parts."""
         return self._top.usage().used_bytes + sum(part.used_bytes for part in self._below)
+
+    @property
+    def file_bytes(self) -> int:
+        """Like `used_bytes`, with the top's free pages."""
+        return self.used_bytes + self.usage().free_bytes

@@ -119,6 +119,7 @@ _NAME, _ROLE = {"name": "x"}, {"role": "x"}
 
 ETCD = {
     "Range": (READ, {"key": KEY}),
+    "RangeStream": (READ, {"key": KEY, "range_end": KEY + b"z"}),
     "Put": (WRITE, {"key": KEY}),
     "DeleteRange": (WRITE, {"key": KEY, "range_end": KEY + b"z"}),
     "Txn": (WRITE, {"failure": [{"request_txn": {"success": [{"request_put": {"key": KEY}}]}}]}),

@@ -321,17 +321,3 @@ async def test_a_leader_that_is_last_to_learn_of_level_3_accepts_a_gateways_writ
         await client("ann", "DeleteRange", key=b"doc")
 
 
-async def test_range_stream_is_unimplemented_for_every_caller(tmp_path):
-    """Kubernetes 1.37 tries this call of etcd 3.7, and falls back to `Range` on that status."""
-    async with leader_client(tmp_path) as client, Channel(f"127.0.0.1:{client.node.client_port}") as channel:
-
-        async def status(*metadata):
-            stream = StreamClient(channel, "/etcdserverpb.KV/RangeStream", pb.RangeResponse, metadata=metadata)
-            stream.send(pb.RangeRequest(**APP))
-            return await stream.next()
-
-        assert await status() is Status.UNIMPLEMENTED
-        await secure(client)
-        token = (await client("", "Authenticate", name="ann", password="p")).token
-        statuses = [await status(), await status(("token", token)), await status(("token", "wrong"))]
-        assert statuses == [Status.UNIMPLEMENTED] * 3

@@ -155,6 +155,8 @@ class Router:
         if method.name == "AuthDisable" and self._store.engine.access.is_remote(caller.peer, caller.local):
             raise self._deny(method, caller, WOULD_LOCK_OUT)
         peer = await (self._place_resumed(caller) if resumes else self._place(method, caller))
+        if peer != HERE and self._store.engine.features.level < method.level:
+            raise RpcError(Status.UNIMPLEMENTED, f"synod: {method.name} is not forwarded at this feature level")
         if peer != HERE and self._exposes_secret(request, caller):
             return await self._keep_secret(method, caller)
         return peer
