@@ -67,6 +67,7 @@ nav:
           - how-to/members.md
           - how-to/choose-a-backup.md
           - how-to/backup.md
+          - how-to/restore-a-prefix.md
           - how-to/upgrade.md
           - how-to/switch-protocol.md
           - how-to/local-reads.md

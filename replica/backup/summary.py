@@ -36,11 +36,16 @@ class BackupBase(msgspec.Struct, frozen=True):
     items: Callable[[], Iterable[KeyValue]]
 
 
+def describe_lag(header: BackupHeader) -> str:
+    """Return the warning for a backup that is `BackupHeader.behind`."""
+    return f"the backup is possibly behind, and may lack acknowledged writes: {header.behind}"
+
+
 def warnings_of(header: BackupHeader) -> list[str]:
     """Return what a backup may lack."""
     warnings = []
     if header.behind:
-        warnings.append(f"the backup is possibly behind, and may lack acknowledged writes: {header.behind}")
+        warnings.append(describe_lag(header))
     if header.keys_only:
         warnings.append(f"the backup holds no users, roles or retention policy: {header.keys_only}")
     return warnings

@@ -191,8 +191,6 @@ class AsyncStore:
                 as_bool(previous, "previous"),
             )
             if ttl_s is not None:
-                if lease:
-                    raise InvalidArgument("a put takes a lease or ttl_s, not both")
                 return put_expiring(self, operation, ttl_s, timeout_s)
         if asyncio.get_running_loop() is not self._loop:
             self._bind()

@@ -15,6 +15,7 @@ from math import inf
 from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.arguments import as_bool, as_callable, as_int, make_transaction
+from replica.client.coordination.expiring import ExpiryStore, commit_expiring, make_expiry_grant
 from replica.client.errors import Compacted, Conflict, InvalidArgument, NotANumber
 from replica.client.ranges import AsyncRange, Text, interval, successor
 from replica.kv.features import guard_end
@@ -30,6 +31,7 @@ from replica.kv.operations import (
     DeleteRange,
     Get,
     Got,
+    GrantLease,
     KeyValue,
     Put,
     ReadOperation,
@@ -48,7 +50,7 @@ RETRY_PAUSE_FIRST_S: Final = 0.001
 RETRY_PAUSE_MAX_S: Final = 0.1
 
 
-class TransactionStore(Protocol):
+class TransactionStore(ExpiryStore, Protocol):
     """The store methods that transactions need."""
 
     def key(self, key: Text, /) -> bytes:
@@ -199,6 +201,8 @@ class AsyncTransaction:
         self._store = store
         self._timeout_s = timeout_s
         self._buffer = TransactionBuffer()
+        self._grants: dict[int, GrantLease] = {}
+        """The leases of the puts with ``ttl_s``, which are granted at commit."""
         self._ended = False
         self.result: Transacted | None = None
         """The result of the commit; None before it, or if nothing was written."""
@@ -262,10 +266,14 @@ class AsyncTransaction:
             merged.reverse()
         return merged[:limit] if limit else merged
 
-    def put(self, key: Text, value: Text, *, lease: int = 0) -> None:
-        """Set ``key`` at commit."""
+    def put(self, key: Text, value: Text, *, lease: int = 0, ttl_s: float | None = None) -> None:
+        """Set ``key`` at commit. ``ttl_s`` counts from then, as in `AsyncStore.put`, and adds a round to the commit."""
         self._check_open()
-        self._buffer.put(self._store.key(key), self._store.value(value), as_int(lease, "lease"))
+        name, content, lease = self._store.key(key), self._store.value(value), as_int(lease, "lease")
+        if ttl_s is not None:
+            grant = make_expiry_grant(ttl_s, lease)
+            self._grants[lease := grant.lease] = grant
+        self._buffer.put(name, content, lease)
 
     def delete(self, key: Text) -> None:
         """Delete ``key`` at commit, if it exists."""
@@ -293,7 +301,11 @@ class AsyncTransaction:
         operation = self._buffer.transaction()
         if operation is None:
             return None
-        result = await self._store.execute(operation, timeout_s=self._timeout_s)
+        leases = [each.lease for each in operation.then if isinstance(each, Put)] if self._grants else []
+        if grants := [self._grants[lease] for lease in leases if lease in self._grants]:
+            result = await commit_expiring(self._store, operation, grants, self._timeout_s)
+        else:
+            result = await self._store.execute(operation, timeout_s=self._timeout_s)
         assert isinstance(result, Transacted)
         if not result.succeeded:
             raise Conflict(f"data that the transaction read at revision {self._buffer.revision} has changed")

@@ -19,6 +19,7 @@ from .features import BASE_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9
 from .history import History
 from .operations import (
     COMPARED_KEYS_MAX,
+    DELETE_IN_PIECES,
     DELETE_RANGE_KEYS_MAX,
     INTEGER,
     LEASE_KEYS_MAX,
@@ -331,7 +332,7 @@ class Evaluation(OperationChecks):
                     raise OperationFailed(
                         Failure.INVALID,
                         f"the keys to be deleted have more than {DELETED_KEY_BYTES_MAX} bytes together; "
-                        "nothing was changed, delete it in pieces",
+                        f"{DELETE_IN_PIECES}",
                     )
             self._deleted_bytes = size
         for start in range(0, len(keys), _DRAFTED_KEYS_PER_STEP):
@@ -594,7 +595,7 @@ def _check_deleted_keys(count: int) -> None:
     if count > DELETE_RANGE_KEYS_MAX:
         raise OperationFailed(
             Failure.INVALID,
-            f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, delete it in pieces",
+            f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; {DELETE_IN_PIECES}",
         )
 
 

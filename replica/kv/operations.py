@@ -67,6 +67,9 @@ OPERATION_BYTES_MAX: Final = 3 << 20
 DELETE_RANGE_KEYS_MAX: Final = 100_000
 """Keys that one `DeleteRange` may remove; more are refused, so that one operation cannot stall a replica."""
 
+DELETE_IN_PIECES: Final = "nothing was changed, delete it in pieces"
+"""The end of the message for a `DeleteRange` that is too large."""
+
 KEYED_RANGE_RECORDS_MAX: Final = 16_384
 """Keys, deleted ones included, that a range may examine under a protocol that orders by key. Such a protocol has no
 revision to read at, so its ranges cannot be sliced."""

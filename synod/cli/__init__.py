@@ -42,6 +42,7 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
         "put": "synod.cli.keyvalue:put",
         "range": "synod.cli.keyvalue:range_",
         "recover": "synod.cli.recover:recover",
+        "restore-prefix": "synod.cli.restore_prefix:restore_prefix",
         "role": "synod.cli.auth:role",
         "serve": "synod.cli.serve:serve",
         "simulate": "synod.cli.simulate:simulate",

@@ -244,8 +244,8 @@ def list_snapshots(source: str) -> None:
 
 
 @contextmanager
-def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator[Path]:
-    """Yield the keys of a complete backup as a temporary file in ``scratch``, and afterwards point to its files."""
+def _extract(source: str, snapshot: str | None, scratch: Path | None) -> Iterator[tuple[Path, bool]]:
+    """Yield a temporary backup file that is named after the snapshot, and whether that has artifact files too."""
     from replica.files.scratch_files import scratch_directory
     from synod.complete_backup.snapshots import CompleteBackups
 
@@ -256,9 +256,23 @@ def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator
             directory = stack.enter_context(scratch_directory(prefix=".synod-input-", directory=scratch))
             backups.write_keys(complete, file := Path(directory, name))
         click.echo(printable(f"snapshot {name}: it lacks what was written after {complete.header.created}"), err=True)
+        yield file, any(store.catalog for store in complete.stores)
+
+
+@contextmanager
+def extracted_keys(source: str, snapshot: str | None) -> Iterator[Path]:
+    """Yield the keys of a complete backup as a temporary file."""
+    with _extract(source, snapshot, None) as (file, _):
         yield file
-    if any(store.catalog for store in complete.stores):
-        command = shlex.join(["synod", "restore", source, "--snapshot", name, "--files"])
+
+
+@contextmanager
+def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator[Path]:
+    """Like `extracted_keys`, in ``scratch``, and afterwards point to the backup's files."""
+    with _extract(source, snapshot, scratch) as (file, has_files):
+        yield file
+    if has_files:
+        command = shlex.join(["synod", "restore", source, "--snapshot", file.name, "--files"])
         click.echo(printable(f"Before you start the store, put its files back, once: {command}"), err=True)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
@@ -15,6 +14,7 @@ from replica.text.plurals import counted
 from synod.cli.arguments import Duration
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from synod.cli.lease_ids import LeaseId
 from synod.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
@@ -124,33 +124,15 @@ def _show(batch: WatchBatch, *, as_json: bool) -> None:
 # ------------------------------------------------------------------------------------------------------------- leases
 
 
-class _LeaseId(click.IntRange):
-    """A decimal lease id. The error for a hexadecimal one, as etcdctl prints it, gives the decimal form."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Parse the id, or fail with a usage error. Warn of a decimal id that may be meant as hexadecimal."""
-        if isinstance(value, str) and re.fullmatch(r"(0[xX])?[0-9a-fA-F]{1,16}", value):
-            hint = f"If {value} is from etcdctl, pass {int(value, 16)}."
-            if not value.isdecimal():
-                self.fail(f"lease ids are decimal. {hint}", param, ctx)
-            # etcdctl pads ids to 16 digits: its 0000000000000010 is lease 16.
-            if re.fullmatch(r"0[0-9]{15}", value) and int(value, 16) != int(value):
-                click.echo(f"Warning: lease ids are decimal, so this is lease {int(value)}. {hint}", err=True)
-        return super().convert(value, param, ctx)
-
-
-_lease = click.argument("lease", type=_LeaseId(min=1))
+_lease = click.argument("lease", type=LeaseId(min=1))
 
 
 @click.group(cls=SummaryGroup)
 def lease() -> None:
     """Manage leases. A lease's keys are deleted unless a client keeps renewing it.
 
-    For one key that expires, use `synod put --ttl`. Ids are decimal; etcdctl's are hexadecimal. To attach a key to
-    the lease ID:
-
-    \b
-    echo '{"then": [{"do": "put", "key": "workers/a", "value": "up", "lease": ID}]}' | synod txn
+    Attach a key with `synod put --lease ID`. For one key that expires, use `synod put --ttl`. Ids are decimal, and
+    etcdctl's are hexadecimal.
     """
 
 

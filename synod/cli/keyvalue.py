@@ -14,6 +14,7 @@ import click
 from synod.cli.arguments import Duration
 from synod.cli.connection import connection_options, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, NOT_FOUND, exit_on_error
+from synod.cli.lease_ids import LeaseId
 
 CONSISTENCIES: Final = ("linearizable", "stale", "read-index", "log", "lease", "quorum")
 
@@ -47,6 +48,7 @@ _revision = click.option(
 )
 @_if_revision
 @click.option("--ttl", "ttl_s", type=Duration(min_open=True), help="Delete the key after this time, such as 30s.")
+@click.option("--lease", type=LeaseId(min=1), metavar="ID", help="Delete the key when this lease ends.")
 @connection_options
 def put(
     *,
@@ -55,6 +57,7 @@ def put(
     path: Path | None,
     if_revision: int | None,
     ttl_s: float | None,
+    lease: int | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -68,6 +71,8 @@ def put(
 
     if path is not None and value is not None:
         raise click.UsageError("give a VALUE or --file, not both")
+    if lease and ttl_s is not None:
+        raise click.UsageError("give --lease or --ttl, not both")
     # Read one byte past the limit: enough to tell that the value is too long.
     if path is not None:
         with path.open("rb") as file:
@@ -80,7 +85,7 @@ def put(
         if len(content) > VALUE_BYTES_MAX:
             raise TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, and {path or 'standard input'} has more")
         with open_store(**connection) as store:
-            written = store.put(from_argument(key), content, if_revision=if_revision, ttl_s=ttl_s)
+            written = store.put(from_argument(key), content, if_revision=if_revision, lease=lease or 0, ttl_s=ttl_s)
     click.echo(json.dumps(result(written)) if as_json else f"revision {written.revision}")
 
 
@@ -114,13 +119,26 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
 @click.argument("key", required=False)
 @click.option("--prefix", is_flag=True, help="Remove every key that begins with KEY.")
 @click.option("--all", "all_keys", is_flag=True, help="Instead of KEY: remove every key of the store.")
+@click.option("--in-pieces", is_flag=True, help="If there are too many keys for one deletion, make several.")
 @_if_revision
 @connection_options
 def delete(
-    *, key: str | None, prefix: bool, all_keys: bool, if_revision: int | None, as_json: bool, **connection: Any
+    *,
+    key: str | None,
+    prefix: bool,
+    all_keys: bool,
+    in_pieces: bool,
+    if_revision: int | None,
+    as_json: bool,
+    **connection: Any,
 ) -> None:
-    """Remove KEY."""
+    """Remove KEY.
+
+    With --prefix or --all, the keys are removed atomically. If they are too many for that, the command offers to remove
+    them in pieces. Other clients can then see some removed and others not. Repeat it if it is interrupted.
+    """
     from synod.cli.encoding import escape_bytes, from_argument, result
+    from synod.cli.large_deletions import delete_prefix
 
     if all_keys and (key is not None or prefix):
         raise click.UsageError("--all excludes KEY and --prefix; nothing was removed")
@@ -129,9 +147,14 @@ def delete(
     is_range = prefix or all_keys
     if is_range and if_revision is not None:
         raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix or --all")
+    if in_pieces and not is_range:
+        raise click.UsageError("--in-pieces needs --prefix or --all; nothing was removed")
     name = from_argument(key or "")
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
-        deleted = store.delete_range(name) if is_range else store.delete(name, if_revision=if_revision)
+        if is_range:
+            deleted = delete_prefix(store, name, in_pieces=in_pieces, may_ask=sys.stdin.isatty() and not as_json)
+        else:
+            deleted = store.delete(name, if_revision=if_revision)
     if as_json:
         click.echo(json.dumps(result(deleted)))
     elif deleted.count:

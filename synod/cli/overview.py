@@ -36,6 +36,7 @@ SECTIONS: Final = {
             "while the store keeps serving."
         ),
         "restore": "Create a store from the backup FILE, or with - from standard input.",
+        "restore-prefix": "Bring the keys that began with PREFIX back into the running store.",
         "recover": "Recover a stopped replica's data DIRECTORY after the permanent loss of a majority.",
         "migrate": "Copy keys and leases from another store, or back to it.",
         "verify": "Compare the state of all running replicas at one log position.",

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
 from replica.client.coordination.leases import LeaseStore, ttl_to_ms
-from replica.client.errors import LeaseUnknown, NotCommitted, SynodError
+from replica.client.errors import Indefinite, InvalidArgument, LeaseUnknown, NotCommitted, SynodError, Unavailable
 from replica.client.options import Consistency
 from replica.kv.operations import (
     GrantLease,
@@ -26,6 +27,7 @@ from replica.kv.operations import (
     Put,
     Range,
     RevokeLease,
+    Transacted,
     Transaction,
     Written,
 )
@@ -40,11 +42,43 @@ class ExpiryStore(LeaseStore, Protocol):
         """Return a lease's TTL and the number of its keys."""
 
 
+def make_expiry_grant(ttl_s: float, lease: int) -> GrantLease:
+    """Return the grant for a put with these arguments. Raises `InvalidArgument`."""
+    if lease:
+        raise InvalidArgument("a put takes a lease or ttl_s, not both")
+    return GrantLease(ttl_to_ms(ttl_s), EXPIRY_LEASES.start + secrets.randbits(48), key_bound=True)
+
+
+async def commit_expiring(
+    store: ExpiryStore, transaction: Transaction, grants: Sequence[GrantLease], timeout_s: float | None
+) -> Transacted:
+    """Grant the leases of a transaction's puts, and then execute it. If it has no effect, revoke them."""
+    replies = await asyncio.gather(
+        *(store.execute(each, timeout_s=timeout_s) for each in grants), return_exceptions=True
+    )
+    is_unused = True
+    try:
+        for reply in replies:
+            if isinstance(reply, Indefinite):
+                raise Unavailable(f"the transaction was not sent, because a lease was not granted: {reply.reason}")
+            if isinstance(reply, BaseException):
+                raise reply
+        is_unused = False
+        result: Transacted = await store.execute(transaction, timeout_s=timeout_s)
+        is_unused = not result.succeeded
+    except NotCommitted:
+        is_unused = True
+        raise
+    finally:
+        for grant in grants if is_unused else ():
+            _revoke_later(store, grant.lease)
+    return result
+
+
 def put_expiring(store: ExpiryStore, put: Put, ttl_s: float, timeout_s: float | None) -> asyncio.Future[Written]:
     """Queue ``put`` with a new lease of ``ttl_s``, and return a future for its result."""
-    lease = EXPIRY_LEASES.start + secrets.randbits(48)
-    put = replace(put, lease=lease)
-    grant = GrantLease(ttl_to_ms(ttl_s), lease, key_bound=True)
+    grant = make_expiry_grant(ttl_s, put.lease)
+    put = replace(put, lease=grant.lease)
     # In a transaction, so that it is ordered among the writes, before the put.
     find_lease = Transaction((), (Range(put.key, put.key + b"\0", keys_only=True),))
     granted, found, written = (store.execute(each, timeout_s=timeout_s) for each in (grant, find_lease, put))

@@ -48,9 +48,9 @@ class SyncTransaction:
             lambda _store: self._txn.range(prefix, first=first, last=last, limit=limit, reverse=reverse)
         )
 
-    def put(self, key: Text, value: Text, *, lease: int = 0) -> None:
-        """Set ``key`` at commit."""
-        self._txn.put(key, value, lease=lease)
+    def put(self, key: Text, value: Text, *, lease: int = 0, ttl_s: float | None = None) -> None:
+        """Set ``key`` at commit. ``ttl_s`` counts from then, as in `Store.put`, and adds a round to the commit."""
+        self._txn.put(key, value, lease=lease, ttl_s=ttl_s)
 
     def delete(self, key: Text) -> None:
         """Delete ``key`` at commit, if it exists."""

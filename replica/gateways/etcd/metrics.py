@@ -113,7 +113,8 @@ class EtcdMetrics(Collector):
         for method in self._methods:
             calls = self._metrics.requests.methods.get(f"/{method.service}/{method.name}") or MethodMetrics()
             kind = "bidi_stream" if method.takes_stream else "server_stream" if method.streams else "unary"
-            labels, errors = [method.name, method.service, kind], dict(calls.errors)
+            labels = [method.name, method.service, kind]
+            errors = {"UNAVAILABLE": 0} | dict(calls.errors)  # so that the panel of failures shows 0, and not "no data"
             finished = calls.finished
             started.add_metric(labels, calls.streams_opened if method.streams else finished)
             handled.add_metric(["OK", *labels], calls.succeeded)

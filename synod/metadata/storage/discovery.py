@@ -120,3 +120,17 @@ async def find_prefixes(store: AsyncStore, *, within: bytes = b"") -> list[str]:
             async for key in scan.keys(first, last):
                 detector.add(key)
     return [prefix for prefix in detector.prefixes if await scan.has_layout(prefix.encode())]
+
+
+async def find_enclosing(store: AsyncStore, key: bytes, revision: int = 0) -> list[str]:
+    """Return the prefixes of the metadata stores with which ``key`` begins, as far as the client may read them."""
+    detector = PrefixDetector()
+    for length in range(1, min(len(key), PREFIX_BYTES_MAX) + 1):
+        with suppress(PermissionDenied):
+            for suffix in MARKER_SUFFIXES:
+                item = await store.get(key[:length] + suffix, revision=revision)
+                if item is not None:
+                    detector.add(item.key, item.value)
+                elif suffix == _LAYOUT:
+                    break
+    return detector.prefixes

@@ -15,7 +15,6 @@ from replica.node.peers.features import FeatureGate
 from replica.rpc import Channel, RpcError, Status
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import READ, READWRITE, WRITE, UsersClient, request_of
 from tests.support.nodes import eventually, nodes
 
@@ -319,5 +318,3 @@ async def test_a_leader_that_is_last_to_learn_of_level_3_accepts_a_gateways_writ
     await client("ann", "DeleteRange", **KEY)
     with denied():
         await client("ann", "DeleteRange", key=b"doc")
-
-

@@ -307,6 +307,13 @@ async def test_the_status_names_a_replica_that_is_down(reader):
 
 
 @pytest.mark.heavy
+@pytest.mark.manual("how-to/restore-a-prefix.md")
+async def test_a_prefix_is_restored(reader):
+    async with production(reader, 1):
+        await reader.follow()
+
+
+@pytest.mark.heavy
 @pytest.mark.manual("how-to/large-requests.md")
 async def test_keys_are_counted_listed_and_deleted(reader):
     async with production(reader, 1):

@@ -19,8 +19,9 @@ from replica.gateways.etcd.services import CallLogin
 from replica.kv.auth.records import Principal, Proof
 from replica.node.availability import Availability, Condition
 from replica.node.maintenance import housekeeping
-from replica.rpc import Channel, RpcError, TlsFiles
+from replica.rpc import Channel, RpcError, Status, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import StreamClient, call
 from tests.support.etcd_auth import READWRITE, UsersClient, path_of, request_of
 from tests.support.nodes import eventually, free_addresses, nodes
 
@@ -56,6 +57,21 @@ async def test_a_replica_that_waits_to_join_serves_json_but_is_not_ready(tmp_pat
         assert json.loads(await anext(lines))["result"]["events"] == [{"kv": item}]
         assert Condition.JOINING.value in (await http.get("/readyz")).text
         assert (await http.post("/v3/maintenance/status")).json()["errors"] == [Condition.JOINING.value]
+
+
+@pytest.mark.parametrize("level", [0, 1000], ids=["known to all", "too new"])
+async def test_a_range_stream_is_forwarded_if_every_member_has_it(tmp_path, monkeypatch, level):
+    monkeypatch.setattr("replica.gateways.etcd.range_stream.LEVEL_10", level)
+    async with (
+        nodes(tmp_path, 1, etcd__enabled=True) as cluster,
+        Channel(await start_with_newcomer(cluster)) as channel,
+    ):
+        await call(channel, "KV/Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        stream = StreamClient(channel, "/etcdserverpb.KV/RangeStream", pb.RangeStreamResponse)
+        stream.send(pb.RangeRequest(key=b"k"))
+        if not level:
+            assert (await stream.next()).range_response.kvs[0].key == b"k"
+        assert await stream.next() is (Status.UNIMPLEMENTED if level else Status.OK)
 
 
 class OutOfContact(Availability):
