@@ -74,6 +74,7 @@ nav:
           - how-to/disks.md
           - how-to/security.md
           - how-to/teams.md
+          - how-to/quotas.md
           - how-to/single-sign-on.md
           - how-to/monitoring.md
           - how-to/troubleshooting.md

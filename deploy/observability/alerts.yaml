@@ -48,6 +48,14 @@ groups:
         annotations:
           summary: The store refuses writes, for lack of disk space or because the alarm NOSPACE is raised.
           description: "`synod status` says which. Free space, or delete and compact; or run `etcdctl alarm disarm`."
+      - alert: SynodQuotaNearlyFull
+        expr: >-
+          max by (job, prefix) (synod_quota_used_bytes{job="synod"} / (synod_quota_limit_bytes{job="synod"} > 0)) > 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The quota of {{ or $labels.prefix "the whole store" }} is {{ $value | humanizePercentage }} full.'
+          description: "`synod usage` shows what takes the space. Delete data, or raise it with `synod quota set`."
       - alert: SynodWentBack
         expr: max by (job) (synod_members_to_replace{job="synod"}) > 0
         labels: { severity: critical }

@@ -47,7 +47,7 @@ def warnings_of(header: BackupHeader) -> list[str]:
     if header.behind:
         warnings.append(describe_lag(header))
     if header.keys_only:
-        warnings.append(f"the backup holds no users, roles or retention policy: {header.keys_only}")
+        warnings.append(f"the backup holds no users, roles, quotas or retention policy: {header.keys_only}")
     return warnings
 
 

@@ -37,6 +37,7 @@ from replica.client.errors import (
     NotCommitted,
     Overloaded,
     PermissionDenied,
+    QuotaExceeded,
     Refused,
     ResultForgotten,
     SessionLost,
@@ -49,6 +50,7 @@ from replica.client.errors import (
     WrongCluster,
 )
 from replica.client.options import Options
+from replica.client.quotas import PrefixUsage
 from replica.client.ranges import AsyncRange
 from replica.client.session.connection import Waiter
 from replica.client.status import ReplicaStatus
@@ -72,6 +74,7 @@ from replica.kv.operations import (
     KeyValue,
     LeaseDescribed,
     Put,
+    Quota,
     Range,
     Ranged,
     Transacted,
@@ -108,6 +111,8 @@ __all__ = [
     "Auth",
     # results
     "KeyValue",
+    "Quota",
+    "PrefixUsage",
     "Written",
     "Deleted",
     "Added",
@@ -132,6 +137,7 @@ __all__ = [
     "Unavailable",
     "Overloaded",
     "StorageFull",
+    "QuotaExceeded",
     "InvalidArgument",
     "TooLarge",
     "NotANumber",

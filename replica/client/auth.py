@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from replica.access.passwords import hash_password, hash_token, new_token
 from replica.client.arguments import as_bool, as_seconds
-from replica.client.errors import AuthChangeFailed, InvalidArgument, Unsupported
+from replica.client.errors import AuthChangeFailed, InvalidArgument, Unsupported, if_supported
 from replica.client.options import Consistency, Options
 from replica.client.ranges import Text, as_bytes, interval
 from replica.kv import operations as kv
@@ -345,15 +345,7 @@ class SignIns:
 
 
 async def _supported(request: Awaitable[object]) -> object:
-    """Await a well-formed request. Raises `Unsupported` if the replica does not know its operation."""
-    try:
-        return await request
-    except InvalidArgument as error:
-        if error.reason_code != kv.ReasonCode.UNPARSABLE:
-            raise
-        raise Unsupported(
-            "the replica's release lacks this part of access control; nothing was changed: upgrade all replicas"
-        ) from None
+    return await if_supported(request, "this part of access control")
 
 
 def _with_roles(operation: kv.AddToken | kv.AddOwnToken | kv.AddLogin, roles: Iterable[str]) -> kv.AuthOperation:

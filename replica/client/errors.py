@@ -13,7 +13,7 @@ The error of `put_many` has the class of the first item that failed, and lists w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
@@ -89,6 +89,12 @@ class StorageFull(NotCommitted):
     """The replica's disk or its LMDB map is nearly full."""
 
     advice = "compact or free disk space on the replicas, then try again"
+
+
+class QuotaExceeded(StorageFull):
+    """The write would take a prefix, or the whole store, beyond its quota. The message names the quota."""
+
+    advice = "delete data under the quota, or have an administrator raise it; `synod usage` shows what takes the space"
 
 
 class InvalidArgument(NotCommitted, ValueError):
@@ -257,12 +263,23 @@ class ResultForgotten(Indefinite):
 # --------------------------------------------------------------------------------------------------------- reason codes
 
 E = TypeVar("E", bound=SynodError)
+R = TypeVar("R")
 
 
 def with_reason_code(error: E, reason_code: int) -> E:
     """Give ``error`` the reason code that a replica sent, which is 0 if the failure has none."""
     error.reason_code = reason_code or ReasonCode.OTHER
     return error
+
+
+async def if_supported(request: Awaitable[R], feature: str) -> R:
+    """Await a well-formed request. Raises `Unsupported` if the replica does not know its operation."""
+    try:
+        return await request
+    except InvalidArgument as error:
+        if error.reason_code != ReasonCode.UNPARSABLE:
+            raise
+        raise Unsupported(f"the replica's release lacks {feature}; nothing was changed: upgrade all replicas") from None
 
 
 def with_outcomes(error: E, written: Sequence[Any], not_written: Sequence[Any], unknown: Sequence[Any]) -> E:
@@ -287,6 +304,7 @@ _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
         Failure.LEASE_UNKNOWN: LeaseUnknown,
         Failure.LEASE_EXISTS: LeaseExists,
         Failure.LEASES_FULL: Overloaded,
+        Failure.QUOTA_EXCEEDED: QuotaExceeded,
         Failure.IMPORTING: Importing,
         Failure.UNAUTHENTICATED: Unauthenticated,
         Failure.PERMISSION_DENIED: PermissionDenied,

@@ -9,6 +9,7 @@ from math import inf
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
+from replica.client import quotas as quota_calls
 from replica.client import transaction as transactions
 from replica.client.arguments import (
     as_bool,
@@ -29,6 +30,7 @@ from replica.client.errors import Closed, InvalidArgument, LeaseLost, SynodError
 from replica.client.forking import GUARD
 from replica.client.options import Consistency, OptionFields, Options, make_options, wire_consistency
 from replica.client.port import Port, PortFactory, open_port
+from replica.client.quotas import PrefixUsage
 from replica.client.ranges import FEW_KEYS, AsyncRange, Paginator, Text, as_bytes, interval
 from replica.client.session.bulk import BulkWrite, EncodedPut, in_bulk
 from replica.client.session.connection import Connection, TrackedWrite, Waiter
@@ -71,7 +73,10 @@ from replica.kv.operations import (
     LeasesListed,
     ListFileTokens,
     ListLeases,
+    ListQuotas,
+    MeasureUsage,
     Put,
+    Quota,
     Range,
     Ranged,
     ReadOperation,
@@ -103,7 +108,7 @@ class AsyncStore:
 
     **Errors.** Besides the errors listed for it, any operation may raise `InvalidArgument`, `Unavailable`,
     `Overloaded`, `Unsupported`, `WrongCluster`, `Unauthenticated`, `PermissionDenied` or `Closed`, all of them
-    `NotCommitted`. A write may also raise `StorageFull`, or `Indefinite` if its outcome is unknown.
+    `NotCommitted`. A write may also raise `StorageFull`, `QuotaExceeded`, or `Indefinite` if its outcome is unknown.
 
     **Cancellation.** Cancelling drops an operation that has not been sent. A write that has been sent may still take
     effect.
@@ -703,6 +708,37 @@ class AsyncStore:
         """Return the leader election called ``name``, without campaigning. Arguments as for `lock`."""
         return AsyncElection(self, queue_prefix(ELECTIONS, name, prefix), ttl_s, lease, b"")
 
+    # ------------------------------------------------------------------------------------------------- quotas and usage
+
+    async def set_quota(self, prefix: Text, limit_bytes: int) -> Quota:
+        """Limit the bytes of the live keys and values under ``prefix``; an empty one means the whole store.
+
+        A write that would exceed the limit then raises `QuotaExceeded`. This returns once the existing keys are counted
+        and the quota is in force. It needs an administrator, a total order and feature level 10.
+
+        Example:
+            ```python
+            store.set_quota("teams/vision/", 10 << 30)
+            ```
+        """
+        return await quota_calls.set_quota(self, as_bytes(prefix), as_int(limit_bytes, "limit_bytes"))
+
+    async def remove_quota(self, prefix: Text) -> bool:
+        """Remove the quota of exactly this prefix. Returns False if there was none."""
+        return await quota_calls.remove_quota(self, as_bytes(prefix))
+
+    async def quotas(self) -> list[Quota]:
+        """Return the quotas of the prefixes that this client may read entirely, with their usage, ordered by prefix."""
+        return await quota_calls.list_quotas(self)
+
+    async def usage(self, prefix: Text = "", *, depth: int = 1) -> list[PrefixUsage]:
+        """Return what ``prefix`` takes, and each longer prefix that ends at one of the next ``depth`` slashes.
+
+        Every quota under ``prefix`` has an entry too. Only the keys that this client may read are counted. They are
+        read in pages, each at the revision of its time, so this is not a snapshot. It needs a total order.
+        """
+        return await quota_calls.measure_usage(self, as_bytes(prefix), as_int(depth, "depth", most=KEY_BYTES_MAX))
+
     # --------------------------------------------------------------------------------------------------- cluster status
 
     @property
@@ -972,7 +1008,9 @@ def _bad_value(value: bytes) -> TooLarge:
     return TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
 
 
-_SENT_ALONE = frozenset({ListLeases, DescribeAuth, DescribeAuthDetails, DescribePeople, WhoAmI, ListFileTokens})
+_SENT_ALONE = frozenset(
+    {ListLeases, DescribeAuth, DescribeAuthDetails, DescribePeople, WhoAmI, ListFileTokens, ListQuotas, MeasureUsage}
+)
 _LEASE_OPERATIONS = (GrantLease, KeepAlive)
 _CHECKED_AT_ONCE = 16_384
 """Items of `put_many` that are validated in one event loop iteration."""

@@ -57,9 +57,12 @@ from .operations import (
     OnBehalf,
     OpenSession,
     Put,
+    QuotaOperationBase,
+    QuotaRead,
     RaiseFeatureLevel,
     Range,
     ReadOperation,
+    ReclaimingTransaction,
     ReleaseClaim,
     RemoveLogin,
     RemoveSignIn,
@@ -320,7 +323,7 @@ def only_removes(operations: Sequence[AnyOperation]) -> bool:
 def _removes(operation: AnyOperation) -> bool:
     if isinstance(operation, WithRoles):
         return _removes(operation.operation)
-    if isinstance(operation, Transaction):
+    if type(operation) is Transaction:
         return _branch_removes(operation.then) and _branch_removes(operation.otherwise)
     if isinstance(operation, NestedTransaction):
         return all(_branch_removes(block.writes) for block in operation.blocks)
@@ -364,6 +367,8 @@ _REMOVING: Final = (
     ListLeases,
     AbortImport,
     DescribeImport,
+    QuotaOperationBase,
+    ReclaimingTransaction,
 )
 
 
@@ -460,6 +465,8 @@ class _FootprintBuilder:
                 self.add(operation.operation)
             case AuthOperationBase():
                 (self.ranges if isinstance(operation, AuthRead) else self.written_ranges)[_EVERYTHING] = None
+            case QuotaOperationBase():
+                (self.ranges if isinstance(operation, QuotaRead) else self.written_ranges)[_EVERYTHING] = None
             case DescribeLease() | ListLeases():
                 self.ranges[_EVERYTHING] = None
             case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():

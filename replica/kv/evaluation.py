@@ -58,6 +58,7 @@ from .operations import (
     Range,
     Ranged,
     ReasonCode,
+    ReclaimingTransaction,
     ReleaseClaim,
     RevokeLease,
     Simple,
@@ -67,6 +68,7 @@ from .operations import (
     Update,
     Written,
 )
+from .quotas import Growth, find_exceeded
 from .range_view import RangeView
 from .steps import SCANNED_KEYS_PER_COST, STEP_RECORDS, Steps
 
@@ -188,6 +190,8 @@ class Evaluation(OperationChecks):
                 result = self._point(operation)
             if self._near_limit:
                 yield from self._check_lease_limits()
+            if history.quotas.records and self._draft and not self._has_headroom(operation):
+                yield from self._check_quotas(operation if type(operation) is ReclaimingTransaction else None)
         except OperationFailed as failure:
             return Failed(history.revision, failure.code, failure.message, failure.detail)
         if self._draft:
@@ -553,6 +557,46 @@ class Evaluation(OperationChecks):
                 yield meter.take()
         problem = f"lease {lease} would have {count} keys, and at most {LEASE_KEYS_MAX} are allowed"
         raise OperationFailed(Failure.LEASES_FULL, f"{problem}; nothing was changed")
+
+    # -------------------------------------------------------------------------------------------------------- quotas
+
+    def _has_headroom(self, operation: object) -> bool:
+        """Return True if the draft surely fits its quotas."""
+        quotas = self._history.quotas
+        if type(operation) is ReclaimingTransaction:
+            quotas.note_lowest_usage()
+            self._history.meter.records += len(quotas.records) // SCANNED_KEYS_PER_COST
+        keys, size = [], 0
+        for key, item in self._draft.items():
+            if item is not None:
+                keys.append(key)
+                size += len(key) + len(item.value)
+        return not keys or quotas.has_headroom(keys, size)
+
+    def _check_quotas(self, reclaiming: ReclaimingTransaction | None) -> Steps[None]:
+        """Check the draft's net growth. Its deletions are looked up only as long as its puts do not fit."""
+        history, quotas, meter = self._history, self._history.quotas, self._history.meter
+        growth: Growth = {}
+        for key, item in self._draft.items():
+            if item is not None and quotas.covering(key):
+                quotas.add_growth(growth, [(key, len(key) + len(item.value) - history.size_of(key))])
+                if meter.step_due:
+                    yield meter.take()
+        if (exceeded := find_exceeded(growth, reclaiming)) is None:
+            return
+        deleted = [key for key, item in self._draft.items() if item is None]
+        meter.records += len(deleted) // SCANNED_KEYS_PER_COST
+        done = 0
+        while exceeded is not None:
+            if done == len(deleted):
+                raise OperationFailed(
+                    Failure.QUOTA_EXCEEDED, f"{exceeded.refusal(growth[exceeded])}; nothing was changed"
+                )
+            found = history.at_many(deleted[done : done + meter.step_records], history.revision)
+            quotas.add_growth(growth, [(each.key, -len(each.key) - len(each.value)) for each in found if each])
+            done += len(found)
+            exceeded = find_exceeded(growth, reclaiming)
+            yield meter.take()
 
     # ------------------------------------------------------------------------------------------------------- helpers
 

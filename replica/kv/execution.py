@@ -33,6 +33,7 @@ from .operations import (
     CloseSession,
     Compact,
     Compacted,
+    CountQuota,
     EnableAuth,
     Failed,
     Failure,
@@ -41,12 +42,16 @@ from .operations import (
     ListOwnTokens,
     OnBehalf,
     OpenSession,
+    QuotaOperation,
+    QuotaOperationBase,
+    QuotaRead,
     RaiseFeatureLevel,
     SessionClosed,
     SessionOpened,
     Written,
 )
 from .outcomes import OpenedSession, Outcome
+from .quota_operations import change_quotas, read_quotas
 from .sessions import ExecutedBatch, Session, Sessions, recall
 from .steps import COST_BYTES, Steps
 
@@ -106,11 +111,14 @@ class Execution:
             puts = self._puts(operations, 0, start)
         results: list[AnyResult] = [Written(revision) for revision in puts]
         done, meter = len(results), self._history.meter
+        is_over_quota = False  # looking for the plain puts after each refusal would take quadratic time
         while done < len(operations) and self._budget > 0:
             if meter.step_due:
                 yield meter.take()
-            results.append((yield from self._execute_one(start + done)))
-            results.extend(Written(revision) for revision in self._puts(operations, done + 1, start))
+            results.append(result := (yield from self._execute_one(start + done)))
+            is_over_quota = is_over_quota or (type(result) is Failed and result.code == Failure.QUOTA_EXCEEDED)
+            if not is_over_quota:
+                results.extend(Written(revision) for revision in self._puts(operations, done + 1, start))
             done = len(results)
         if self._session is not None:
             first = self._outcome.sequence + start
@@ -193,6 +201,8 @@ class Execution:
             return self._audit(index, denied)
         if isinstance(operation, AuthOperationBase):
             return self._apply_auth(index, operation)
+        if isinstance(operation, QuotaOperationBase):
+            return (yield from self._apply_quota(index, operation))
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open(self._history.feature_level)
             if owner := self._auth.session_owner(self._principal):
@@ -225,6 +235,13 @@ class Execution:
         if isinstance(operation, AuthDescription | ListOwnTokens | GetAccount):
             self._budget = 0
         return result if isinstance(operation, AuthRead | ListOwnTokens | GetAccount) else self._audit(index, result)
+
+    def _apply_quota(self, index: int, operation: QuotaOperation) -> Steps[AnyResult]:
+        if isinstance(operation, QuotaRead):
+            self._budget = 0
+            return (yield from read_quotas(self._history, operation))
+        result = yield from change_quotas(self._history, operation)
+        return result if isinstance(operation, CountQuota) else self._audit(index, result)
 
     def _principal_of(self, index: int) -> bytes:
         return b"" if self._authorizer is None else self._authorizer.principals[index]

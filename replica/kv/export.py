@@ -10,9 +10,9 @@ from zlib import crc32
 import msgspec
 from sortedcontainers import SortedSet
 
-from . import artifact_roots, retention
+from . import artifact_roots, quotas, retention
 from .auth.state import LEVEL_5_PREFIXES, LEVEL_6_PREFIXES, LOGIN_PREFIXES, OWN_TOKEN_PREFIX, USERINFO_PREFIX
-from .features import BASE_LEVEL, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7
+from .features import BASE_LEVEL, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_10
 from .history import History
 from .history_records import newest_versions, record_at, version_at
 from .layout import META, CorruptState
@@ -45,7 +45,7 @@ def tombstone(key: bytes) -> KeyValue:
 
 
 def setting_records(reader: Reader) -> tuple[StateRecord, ...]:
-    """Return the replicated settings of a totally ordered state: users, roles and tokens. Logins are left out."""
+    """Return the replicated settings of a totally ordered state: users, roles, tokens and quotas, but no logins."""
     records = reader.scan(META, b"", b"")
     return tuple(
         (META, key, value) for key, value in records if not (key in _REBUILT or key.startswith(LOGIN_PREFIXES))
@@ -55,6 +55,7 @@ def setting_records(reader: Reader) -> tuple[StateRecord, ...]:
 def settings_level(settings: Sequence[StateRecord]) -> int:
     """Return the feature level that a cluster needs to hold these `setting_records`."""
     for level, prefixes in (
+        (LEVEL_10, (quotas.KEY,)),
         (LEVEL_7, (USERINFO_PREFIX,)),
         (LEVEL_6, LEVEL_6_PREFIXES),
         (LEVEL_5, LEVEL_5_PREFIXES),

@@ -14,7 +14,7 @@ refused before it is proposed (`replica.node.peers.features`).
     7      a membership change names the next leader; key-bound leases; the source of a person's groups
     8      claims on the keys of locks; a lease records its grant; nested transactions
     9      the limit on a lease's keys counts those that an operation leaves it with
-    10     Raft's options ``pre_vote`` and ``check_quorum``
+    10     Raft's options ``pre_vote`` and ``check_quorum``; quotas
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -44,8 +44,10 @@ from .operations import (
     NestedTransaction,
     OnBehalf,
     Put,
+    QuotaOperation,
     RaiseFeatureLevel,
     Range,
+    ReclaimingTransaction,
     ReleaseClaim,
     SelfServiceOperation,
     Transaction,
@@ -78,6 +80,7 @@ OPERATION_LEVELS: Final[Mapping[type, int]] = {
     **dict.fromkeys(get_args(Level5Operation), LEVEL_5),
     **dict.fromkeys(get_args(Level6Operation), LEVEL_6),
     **dict.fromkeys((ReleaseClaim, NestedTransaction), LEVEL_8),
+    **dict.fromkeys((ReclaimingTransaction, *get_args(QuotaOperation)), LEVEL_10),
 }
 """The operations that the base level lacks, with the level that introduces each."""
 
@@ -100,6 +103,8 @@ class Requirement(NamedTuple):
 def unmet_requirement(operations: Iterable[AnyOperation | Condition], level: int) -> Requirement | None:
     """Return the first requirement of ``operations`` that lies above ``level``, or None if there is none."""
     for operation in operations:
+        if level >= LEVEL_2 and OPERATION_LEVELS.get(type(operation), BASE_LEVEL) <= level:
+            continue  # no size needs more
         needed = requirement(operation)
         if needed is not None and needed.level > level:
             return needed

@@ -56,7 +56,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     first: int = 0
     """Under a total order, the first revision of the first part."""
     width: int = 0
-    """Under a total order, the revisions per part. The last part covers sessions, leases and access control."""
+    """Under a total order, the revisions per part. The last part covers sessions, leases, rights and quotas."""
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -95,6 +95,8 @@ def fingerprint_of(
     sums[PARTS] = _hash64(machine.sessions.executed()) + _hash64(machine.leases.canonical()) + history.compacted
     if machine.auth.changes:
         sums[PARTS] += _hash64(machine.auth.canonical())
+    if quotas := history.quotas.canonical():
+        sums[PARTS] += _hash64(quotas)
     return Fingerprint(
         FINGERPRINT_VERSION,
         (machine.applied,),

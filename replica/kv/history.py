@@ -21,17 +21,19 @@ versions are grouped into records, is invisible to clients and may differ betwee
 
 A write of many keys runs in steps (`replica.kv.steps`) and takes its revision in the last one. Until then readers see
 the previous revision. Ranges are read through the range index (`replica.kv.ranges`), and `replica.kv.garbage` frees
-compacted versions.
+compacted versions. Every change of a key's size is charged to its quotas (`replica.kv.quotas`).
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain, compress, filterfalse, islice, repeat
 from typing import Any, Final, TypeAlias, cast
 
 from .change_log import ChangeLog
+from .chunks import take_chunk
 from .features import BASE_LEVEL
 from .garbage import GarbageCollector
 from .history_origin import HistoryOrigin
@@ -49,6 +51,7 @@ from .layout import (
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .plain_puts import PlainPuts, PutsByKey
+from .quotas import Growth, Quotas
 from .range_index import RangeIndex
 from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
 from .store import MeteredStore, Store
@@ -88,8 +91,8 @@ wait.
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of the change log has this many keys, the next command starts a new one."""
 
-CachedVersion: TypeAlias = tuple[int, int, int, int, bytes | None]
-"""A `Version` whose value is None if it is too large to cache."""
+CachedVersion: TypeAlias = tuple[int, int, int, int, bytes | int]
+"""A `Version` that has only the length of a value that is too large to cache."""
 
 Draft: TypeAlias = Mapping[bytes, KeyValue | None]
 """Writes that are to share one revision, by key; None deletes."""
@@ -121,6 +124,7 @@ class History:
         self.leases = leases
         self.feature_level = BASE_LEVEL
         """The replicated feature level (`replica.kv.features`)."""
+        self.quotas = Quotas(self.index_queued_puts)
         self.meter = CostMeter()
         if isinstance(store, MeteredStore):
             store.charge_to(self.meter)
@@ -161,7 +165,7 @@ class History:
     # ------------------------------------------------------------------------------------------------------- writing
 
     def put_plain(self, operations: Sequence[AnyOperation], start: int) -> int:
-        """Enqueue the leading plain puts of ``operations[start:]``, and return the index after them."""
+        """Enqueue the leading plain puts of ``operations[start:]`` that fit. Returns the index after them."""
         done = start
         for operation in islice(operations, start, None) if start else operations:
             if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
@@ -171,11 +175,33 @@ class History:
                 break
             done += 1
         if done > start:
-            self.enqueue_puts(PlainPuts.of(cast("Sequence[Put]", operations[start:done])))
+            puts = PlainPuts.of(cast("Sequence[Put]", operations[start:done]))
+            if self.quotas.records:
+                size = sum(map(len, puts.keys)) + sum(map(len, puts.values))
+                if not self.quotas.has_headroom(puts.keys, size):
+                    puts = self._fitting_puts(puts)
+                    done = start + len(puts.keys)
+            if done > start:
+                self.enqueue_puts(puts)
         return done
 
+    def _fitting_puts(self, puts: PlainPuts) -> PlainPuts:
+        """Return the puts before the first one that a quota refuses."""
+        self.index_queued_puts()
+        growth: Growth = {}
+        sizes: dict[bytes, int] = {}
+        for index, (key, value) in enumerate(zip(puts.keys, puts.values, strict=True)):
+            if covering := self.quotas.covering(key):
+                before = sizes[key] if key in sizes else self.size_of(key)
+                sizes[key] = size = len(key) + len(value)
+                if size != before:
+                    self.quotas.add_growth(growth, [(key, size - before)])
+                if size > before and not all(record.has_space_for(growth[record]) for record in covering):
+                    return PlainPuts(puts.keys[:index], puts.values[:index])
+        return puts
+
     def enqueue_puts(self, puts: PlainPuts) -> None:
-        """Assign each put the next revision, and defer the rest of the work."""
+        """Assign each put the next revision, and defer the rest of the work. The puts must fit their quotas."""
         queued = self._queued
         queued.keys.extend(puts.keys)
         queued.values.extend(puts.values)
@@ -212,6 +238,8 @@ class History:
             if len(self._cache) > CACHED_KEYS_MAX:
                 self._evict()
             first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
+            if self.quotas.records:
+                self._charge_puts(puts)
             self._plain.add(first, puts)
             for key in self._created:
                 self.index.created(key, self._plain[key][0])
@@ -223,6 +251,17 @@ class History:
         self._queue_threshold = SORTED_PUTS_MIN if len(self._cache) == cached else 0
         self._changes.add(first, puts.keys)
         self.meter.records += len(puts.keys) // _CACHED_PUTS_PER_COST
+
+    def _charge_puts(self, puts: PlainPuts) -> None:
+        """Charge plain puts that are about to be indexed. Only the last one of each key matters."""
+        plain, cache, charge = self._plain, self._cache, self.quotas.charge
+        for key, value in dict(zip(puts.keys, puts.values, strict=True)).items():
+            if earlier := plain[key]:
+                growth = len(value) - len(earlier[-1])
+            else:
+                growth = len(key) + len(value) - _size_of(key, cache[key][-1])
+            if growth:
+                charge(key, growth)
 
     def _before_plain_puts(self, key: bytes) -> None:
         """Prepare a key for its first pending plain put."""
@@ -274,14 +313,20 @@ class History:
     def _delete_uncached(self, keys: list[bytes], revision: int) -> Steps[None]:
         """Write tombstones straight to the store, and empty ``keys``. A third of the CPU time of one key at a time."""
         leased: list[tuple[bytes, int]] = []
-        done = 0 if len(self.leases) else len(keys)
+        freed: list[tuple[bytes, int]] = []
+        quotas = self.quotas
+        done = 0 if len(self.leases) or (quotas.records and any(map(quotas.covering, keys))) else len(keys)
         while done < len(keys):
             found = self.at_many(keys[done:], revision - 1)
             leased += [(item.key, item.lease) for item in found if item is not None and item.lease]
+            if quotas.records:
+                freed += [(item.key, len(item.key) + len(item.value)) for item in found if item is not None]
             done += len(found)
             yield self.meter.take()
         for key, lease in leased:
             self.leases.move(key, lease, 0)
+        for key, size in freed:
+            quotas.charge(key, -size)
         self._store.put_many(HISTORY, list(zip(record_keys(keys, revision), repeat(encode_tombstone(revision)))))
         for key in keys:
             self._cache.pop(key, None)  # a reader may have loaded it meanwhile
@@ -312,6 +357,10 @@ class History:
             self._plain.pop(key, None)
         self._pending[key] = versions
         _, _, existed, leased, _ = versions[-1]
+        if self.quotas.records:
+            size = 0 if item is None else len(key) + len(item.value)
+            if growth := size - _size_of(key, versions[-1]):
+                self.quotas.charge(key, growth)
         if item is None:
             versions.append((revision, 0, 0, 0, b""))
         else:
@@ -338,20 +387,25 @@ class History:
 
     def flush_steps(self) -> Steps[None]:
         """Write what is pending now to the store. Commands may be applied in between, and leave more."""
+        yield from self.flush_versions()
+        self._changes.flush()
+        yield from self.index.flush_steps()
+
+    def flush_versions(self, first: bytes = b"", last: bytes = b"") -> Steps[None]:
+        """Like `flush_steps`, for only the versions of ``[first, last)``. An empty ``last`` is the end of all keys."""
         self.index_queued_puts()
-        keys = sorted(self._pending, reverse=True)
+        keys = sorted(self._pending)
+        keys = keys[bisect_left(keys, first) : bisect_left(keys, last) if last else None][::-1]
         while keys:
             chunk: list[bytes] = []
             size = 0
             while keys and len(chunk) < FLUSH_STEP_KEYS_MAX and size < STEP_RECORDS * COST_BYTES:
                 if (versions := self._pending.get(key := keys.pop())) is not None:
                     puts = self._plain.get(key)
-                    size += len(puts[-1]) * len(puts) // 2 if puts else len(versions[-1][4] or b"") * len(versions)
+                    size += len(puts[-1]) * len(puts) // 2 if puts else _size_of(b"", versions[-1]) * len(versions)
                     chunk.append(key)
             self._store_versions(chunk)
             yield self.meter.take()
-        self._changes.flush()
-        yield from self.index.flush_steps()
 
     def flush(self) -> None:
         """Write everything pending to the store."""
@@ -388,11 +442,11 @@ class History:
             if puts := self._plain.pop(key, None):
                 _make_versions(versions, puts)
             newest = versions[-1]
-            # No value is None: one is dropped only below, once it has been written. `cast` would be a call per key.
+            # No value is a length: one is dropped only below, once it has been written. `cast` would be a call per key.
             records += as_records(prefix_of(key), versions[1:])  # type: ignore[arg-type]
             value = newest[4]
-            if value is not None and len(value) > CACHED_VALUE_BYTES_MAX:
-                newest = (*newest[:4], None)
+            if type(value) is bytes and len(value) > CACHED_VALUE_BYTES_MAX:
+                newest = (*newest[:4], len(value))
             versions[:] = (newest,)
         self._store.put_many(HISTORY, records)
         self.meter.records += len(records)
@@ -409,12 +463,17 @@ class History:
             return self.at(key, self.revision)  # the write in progress has already changed this key
         if version == 0:
             return None
-        if value is None:
+        if isinstance(value, int):
             stored = self._stored(key, revision)
             if stored[0] != revision:
                 raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
             value = stored[4]
         return KeyValue(key, value, create, revision, version, lease)
+
+    def size_of(self, key: bytes) -> int:
+        """Return the bytes of a key and its current value, or 0 if it is absent. No write may be under way."""
+        version = self._entry(key)[-1]
+        return len(key) + len(puts[-1]) if (puts := self._plain.get(key)) else _size_of(key, version)
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
         """Return the key's item at ``revision``, which must not be below ``gc_floor``."""
@@ -427,7 +486,7 @@ class History:
         self.index_queued_puts()
         cache, pending = self._cache, self._pending
         # Of a key with a large value and nothing pending, the cache has nothing that would spare the lookup.
-        useful = [key for key in keys if key in cache and (key in pending or cache[key][0][4] is not None)]
+        useful = [key for key in keys if key in cache and (key in pending or type(cache[key][0][4]) is bytes)]
         known = {key: version for key in useful if (version := self._cached(key, revision))}
         wanted = [key for key in keys if key not in known] if known else keys
         found = self._store.seek_many(HISTORY, record_keys(wanted, revision), REVISION_BYTES)
@@ -451,7 +510,7 @@ class History:
         if versions[0][0] > revision:
             return None
         version = up_to(versions, revision)
-        return None if cast("CachedVersion", version)[4] is None else version
+        return None if isinstance(cast("CachedVersion", version)[4], int) else version
 
     def _stored(self, key: bytes, revision: int) -> Version:
         found = record_at(self._store, key, revision)
@@ -460,6 +519,12 @@ class History:
             return _ABSENT
         self.meter.bytes += len(found[0]) + len(found[1])
         return version_at(*found, revision)
+
+    def read_records(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
+        """Return a step's worth of the stored records with keys in ``[low, high)``; empty only at the end."""
+        if high and low >= high:
+            return []
+        return take_chunk(self._store.scan(HISTORY, low, high), self.meter.step_records)
 
     def stored_items(self) -> Iterator[KeyValue]:
         """Iterate over all live keys in order, system keys included, without the index. For digests, off the main
@@ -642,4 +707,10 @@ def _make_versions(versions: list[CachedVersion], puts: list[Any]) -> None:
 
 
 def _to_cached(version: Version) -> CachedVersion:
-    return version if len(version[4]) <= CACHED_VALUE_BYTES_MAX else (*version[:4], None)
+    return version if len(version[4]) <= CACHED_VALUE_BYTES_MAX else (*version[:4], len(version[4]))
+
+
+def _size_of(key: bytes, version: CachedVersion) -> int:
+    """Return the bytes of a key and the value of this version; 0 for a tombstone."""
+    value = version[4]
+    return version[2] and len(key) + (value if isinstance(value, int) else len(value))

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -49,8 +50,10 @@ from .operations import (
     ImportStatus,
     KeyValue,
     ListLeases,
+    QuotaOperationBase,
     Range,
 )
+from .quotas import find_exceeded
 from .steps import SCANNED_KEYS_PER_COST, Steps
 from .store import Reader, Store
 
@@ -128,7 +131,7 @@ class Importer:
     def refusal(self, operation: AnyOperation) -> Failed | None:
         """Return the failure for an ordinary operation during an import, or None for the importer's own reads."""
         revision = self._history.revision
-        if isinstance(operation, DescribeLease | ListLeases | AuthOperationBase) or (
+        if isinstance(operation, DescribeLease | ListLeases | AuthOperationBase | QuotaOperationBase) or (
             isinstance(operation, Range) and operation.revision == revision
         ):
             return None
@@ -212,8 +215,16 @@ class Importer:
                 raise _ImportRejected(f"lease {lease} was not imported", Failure.LEASE_UNKNOWN)
             if leases.require(lease).keys + count > LEASE_KEYS_MAX:
                 raise _ImportRejected(f"lease {lease} would have more than {LEASE_KEYS_MAX} keys", Failure.LEASES_FULL)
+        self._check_quotas(items)
         yield from self._history.load(items)
         self._set(replace(state, keys=state.keys + len(items), last_key=last))
+
+    def _check_quotas(self, items: Sequence[KeyValue]) -> None:
+        quotas, sizes = self._history.quotas, {item.key: len(item.key) + len(item.value) for item in items}
+        if quotas.records and sizes and not quotas.has_headroom(list(sizes), sum(sizes.values())):
+            growth = quotas.add_growth({}, sizes.items())
+            if (exceeded := find_exceeded(growth)) is not None:
+                raise _ImportRejected(exceeded.refusal(growth[exceeded]), Failure.QUOTA_EXCEEDED)
 
     def _finish(self, operation: FinishImport) -> Steps[None]:
         history, state = self._history, self.state

@@ -47,11 +47,13 @@ from .operations import (
     Get,
     Got,
     LeaseOperationBase,
+    QuotaOperationBase,
     ReadOperation,
     ReasonCode,
 )
 from .outcomes import Outcome
 from .plain_puts import PlainPuts, plain_puts_in
+from .quota_operations import read_quotas
 from .sessions import RAISED_LIMITS, SESSIONS_MAX, Session, SessionLimits, Sessions
 from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
@@ -96,7 +98,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     keys: int
     digest: str
-    """Hexadecimal. Covers live keys, sessions, leases, access control and the compacted revision."""
+    """Hexadecimal. Covers live keys, sessions, leases, access control, quotas and the compacted revision."""
 
 
 class _Meta(msgspec.Struct, array_like=True):
@@ -153,6 +155,7 @@ class StateMachine:
         self._stored_origin = read_origin(self.store)
         self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
         self.history.reset(meta.revision, meta.compacted, meta.gc_floor, self._stored_origin)
+        self.history.quotas.load(self.store)
 
     @property
     def revision(self) -> int:
@@ -250,6 +253,7 @@ class StateMachine:
         self.sessions.save()
         self.leases.save()
         self.importer.save(self.store)
+        history.quotas.save(self.store)
         meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
         if history.origin is not None and history.origin is not self._stored_origin:
@@ -297,6 +301,8 @@ class StateMachine:
             again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
             execution = self._execution(outcome, session, again)
             return outcome, execution.execute(0, count) if fresh else execution.execute_retry()
+        if history.quotas.records:
+            payload = self._prepare_for_quotas(payload, command.payload)
         if isinstance(payload, PlainPuts):
             history.enqueue_puts(payload)
         elif payload.system:
@@ -309,6 +315,12 @@ class StateMachine:
         if session is not None:
             session.record_puts(command.sequence, count, first)
         return outcome, None
+
+    def _prepare_for_quotas(self, payload: Payload | PlainPuts, encoded: bytes) -> Payload | PlainPuts:
+        """Return plain puts that may not all fit as a general payload, whose puts are checked one by one."""
+        if isinstance(payload, PlainPuts) and not self.history.quotas.has_headroom(payload.keys, len(encoded)):
+            return unpack(encoded)
+        return payload
 
     def _check_owner(self, command: AppliedCommand, principal: bytes, rights: Rights | str) -> Outcome | None:
         """Fail a command that may not use its session, without reading or recording any result."""
@@ -379,6 +391,10 @@ class StateMachine:
                 results.append(apply_auth(self.auth, operation, history.revision))
                 budget -= RESULT_BYTES_MAX if isinstance(operation, AuthDescription) else 0
                 continue
+            if isinstance(operation, QuotaOperationBase):
+                results.append((yield from read_quotas(history, operation)))
+                budget -= RESULT_BYTES_MAX
+                continue
             while history.writing and isinstance(operation, LeaseOperationBase):
                 yield WAIT
             evaluation = Evaluation(history, system=False)
@@ -409,6 +425,8 @@ class StateMachine:
             total += hash_term(b"import" + imported)
         if self.auth.changes:
             total += hash_term(self.auth.canonical())
+        if quotas := history.quotas.canonical():
+            total += hash_term(b"quotas" + quotas)
         if self.leases.used:
             total += hash_term(self.leases.canonical())
         return Digest(self.applied, history.revision, keys, digest_hex(total))

@@ -97,6 +97,12 @@ HOLD_LEASES: Final = range(0x486F6C64 << 32, 0x486F6C65 << 32)
 LEASES_LISTED_MAX: Final = 10_000
 """Leases in one result of `ListLeases`."""
 
+QUOTAS_MAX: Final = 1000
+"""Quotas that exist at once; more are refused."""
+
+QUOTA_PREFIX_BYTES_MAX: Final = 250
+"""The limit of a quota's prefix, in bytes."""
+
 RESULT_BYTES_MAX: Final = 3 << 20
 """Bytes of keys and values in one result. A range stops there and sets ``more``."""
 
@@ -254,6 +260,13 @@ class Transaction(Operation, frozen=True, gc=False, tag=7):
         size = len(self.conditions) + len(self.then) + len(self.otherwise)
         if size > TRANSACTION_OPERATIONS_MAX:
             raise ValueError(f"a transaction has at most {TRANSACTION_OPERATIONS_MAX} parts, this one has {size}")
+
+
+class ReclaimingTransaction(Transaction, frozen=True, gc=False, tag=75):
+    """A transaction that is a step in deleting metadata, and so may use a quota's allowance (`replica.kv.quotas`)."""
+
+    is_permanent: bool = False
+    """Its deletion frees space. One that only marks objects gets half the allowance, so that it cannot use it up."""
 
 
 class CompareAll(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -441,6 +454,54 @@ class ListLeases(LeaseOperationBase, frozen=True, gc=False, tag=15):
 
     after: Number = 0
     limit: Number = 0
+
+
+class QuotaOperationBase(Operation, frozen=True, gc=False):
+    """Base of the operations on quotas (`replica.kv.quotas`) and usage. They take no revision."""
+
+
+QuotaPrefix: TypeAlias = Annotated[bytes, Meta(max_length=QUOTA_PREFIX_BYTES_MAX)]
+"""Empty for the whole store."""
+
+
+class SetQuota(QuotaOperationBase, frozen=True, gc=False, tag=70):
+    """Limit the bytes of the live keys and values under ``prefix``, or change that limit."""
+
+    prefix: QuotaPrefix
+    limit_bytes: Number
+
+
+class RemoveQuota(QuotaOperationBase, frozen=True, gc=False, tag=71):
+    """Remove the quota of exactly this prefix, if there is one."""
+
+    prefix: QuotaPrefix
+
+
+class CountQuota(QuotaOperationBase, frozen=True, gc=False, tag=72):
+    """Count the next page of keys for a quota that is not in force yet. The leader proposes it."""
+
+
+class ListQuotas(QuotaOperationBase, frozen=True, gc=False, tag=73):
+    """Read the quotas whose prefixes lie within ``[first, last)``."""
+
+    first: Bound
+    last: Bound
+
+
+class MeasureUsage(QuotaOperationBase, frozen=True, gc=False, tag=74):
+    """Read a page of the usage of ``[first, last)``, grouped by up to ``depth`` slashes after ``start`` bytes."""
+
+    first: Bound
+    last: Bound
+    start: Annotated[int, Meta(ge=0, le=KEY_BYTES_MAX)] = 0
+    depth: Annotated[int, Meta(ge=0, le=KEY_BYTES_MAX)] = 0
+    resume: Annotated[bytes, Meta(max_length=3 * KEY_BYTES_MAX)] = b""
+    """From the previous page's result."""
+
+
+QuotaRead: TypeAlias = ListQuotas | MeasureUsage
+
+QuotaOperation: TypeAlias = SetQuota | RemoveQuota | CountQuota | QuotaRead
 
 
 class ImportOperationBase(Operation, frozen=True, gc=False):
@@ -795,6 +856,8 @@ AnyOperation: TypeAlias = (
     | ImportOperation
     | AuthOperation
     | OnBehalf
+    | QuotaOperation
+    | ReclaimingTransaction
 )
 
 LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease | ListLeases | ReleaseClaim
@@ -812,10 +875,14 @@ ClientOperation: TypeAlias = (
     | LeaseOperation
     | ImportOperation
     | AuthOperation
+    | SetQuota
+    | RemoveQuota
+    | QuotaRead
+    | ReclaimingTransaction
 )
 """The operations allowed in a client's batch. The client's replica opens and closes sessions for it."""
 
-ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases | AuthRead
+ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases | AuthRead | QuotaRead
 
 READ_ONLY: Final = (
     Get,
@@ -829,6 +896,8 @@ READ_ONLY: Final = (
     WhoAmI,
     ListFileTokens,
     GetSignIn,
+    ListQuotas,
+    MeasureUsage,
 )
 
 
@@ -1045,6 +1114,29 @@ class People(Result, frozen=True, gc=False, tag=35):
     restrictions: tuple[Restriction, ...] = ()
 
 
+class Quota(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A limit on the bytes of the live keys and values under ``prefix``, which is empty for the whole store."""
+
+    prefix: bytes
+    limit_bytes: int
+    used_bytes: int
+    is_counting: bool = False
+    """The existing keys are still being counted, so ``used_bytes`` is incomplete and no write is refused yet."""
+
+
+class QuotasListed(Result, frozen=True, gc=False, tag=40):
+    """Quotas in the order of their prefixes."""
+
+    quotas: tuple[Quota, ...] = ()
+
+
+class UsageMeasured(Result, frozen=True, gc=False, tag=41):
+    """Prefixes, each with its keys, live bytes and bytes of history in this page. ``resume`` is empty in the last."""
+
+    rows: tuple[tuple[bytes, int, int, int], ...] = ()
+    resume: bytes = b""
+
+
 class AuthFailure:
     """Codes of `Failed` for changes of users, roles and tokens. Nothing was changed."""
 
@@ -1097,6 +1189,8 @@ class Failure:
     """``if_renewal`` did not hold: the lease was renewed since, and lives. ``detail`` numbers its last renewal."""
     LEASES_FULL: Final = "leases full"
     """The limit on leases, or on the keys of one lease, is reached; nothing was changed."""
+    QUOTA_EXCEEDED: Final = "quota exceeded"
+    """The operation would take a prefix beyond its quota, which the message names; nothing was changed."""
     IMPORTING: Final = "importing"
     """An import is in progress, and the store serves no client until it ends; nothing was changed."""
     UNAUTHENTICATED: Final = "unauthenticated"
@@ -1156,6 +1250,8 @@ AnyResult: TypeAlias = (
     | Account
     | AuthDetails
     | People
+    | QuotasListed
+    | UsageMeasured
 )
 
 

@@ -21,6 +21,7 @@ from .machine import write_meta
 from .objects.machine import KEYS, NAMES
 from .objects.record import KeyRecord, encode_record
 from .operations import KeyValue
+from .quotas import Quotas
 from .sessions import Sessions
 from .store import Store
 
@@ -56,6 +57,11 @@ def restore(
     level = max(settings_level(settings), LEVEL_7 if key_bound_leases else BASE_LEVEL)
     for setting in settings:
         store.put(*setting)
+    quotas = Quotas()
+    quotas.load(store)
+    for record in quotas.records.values():  # each is counted again, also one that was not in force yet
+        record.used_bytes, record.cursor = 0, None
+    quotas.reindex()
     for item in items:
         if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
             raise ValueError(f"key {item.key!r} has impossible revisions as of revision {revision}")
@@ -69,6 +75,7 @@ def restore(
         if (needed := size_requirement(len(item.key), len(item.value))) is not None:
             level = max(level, needed.level)
         size += len(item.key) + len(item.value)
+        quotas.charge(item.key, len(item.key) + len(item.value))
         count += 1
         if size >= CHUNK_BYTES:
             store.put_many(HISTORY, records, append=True)
@@ -83,6 +90,9 @@ def restore(
         sessions.save()
         write_origin(store, origin)
     table.save()
+    for record in quotas.records.values():
+        record.lowest_bytes = record.used_bytes
+    quotas.save(store)
     write_feature_level(store, level)  # what these keys need: earlier releases must not join
     write_meta(store, revision=revision if origin is None else origin.revision)
     store.commit()

@@ -10,6 +10,7 @@ from typing import Final
 
 from replica.consensus.interface import ProtocolSpec, Put, bounded_key, object_of
 from replica.driver.manifest import META_TABLE
+from replica.kv import quotas
 from replica.kv.history_origin import extra_id_gap, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import AtomicRegisters, PlainRegisters
@@ -66,7 +67,7 @@ class Seed:
             )
         if not capabilities.total_order and (header.leases or header.records):
             raise BackupError(
-                f"protocol {spec.name!r} orders by object, and would drop the backup's leases or users: "
+                f"protocol {spec.name!r} orders by object, and would drop the backup's leases, users or quotas: "
                 "use one with a total order, for example multipaxos or raft"
             )
         if capabilities.registers and spec.register_codec is None:
@@ -85,6 +86,7 @@ class Seed:
         self._spec = spec
         self._proposal = ForcedRecovery(cluster, revision_gap) if propose_gap and capabilities.total_order else None
         self.has_state = not capabilities.registers
+        self.has_quotas = any(key == quotas.KEY for _, key, _ in header.records)
 
     def fill(self, store: Store) -> None:
         """Write the keys into an empty state. Requires `has_state`."""

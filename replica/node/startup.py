@@ -96,6 +96,7 @@ def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
             manifest=SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None,
             fill=seed.fill if seed is not None and seed.has_state else None,
             records=None if seed is None else seed.log_writes(),
+            has_quotas=seed is not None and seed.has_quotas,
         )
 
 

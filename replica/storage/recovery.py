@@ -69,6 +69,7 @@ def format_storage(
     manifest: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
     records: Iterator[Write] | None = None,
+    has_quotas: bool = False,
 ) -> Identity:
     """Format ``path`` for a new replica, and return its identity.
 
@@ -79,7 +80,8 @@ def format_storage(
     Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
     # A new cluster has no earlier release to return to. A joining replica follows its cluster, which may have.
-    newest = min(EMBEDDED_FORMAT, FORMAT_VERSION) if base_name(cluster) == EMBEDDED_CLUSTER else FORMAT_VERSION
+    is_shared = base_name(cluster) == EMBEDDED_CLUSTER and not has_quotas  # the last release would ignore those
+    newest = min(EMBEDDED_FORMAT, FORMAT_VERSION) if is_shared else FORMAT_VERSION
     identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else newest)
 
     def prepare(directory: DataDirectory) -> None:

@@ -51,6 +51,15 @@ def html_text(text: str) -> str:
     return escape(printable(text))
 
 
+def format_bytes(size: float) -> str:
+    """Format a size with a binary unit."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.{0 if unit == 'B' else 1}f} {unit}"
+        size /= 1024
+    return f"{size:,.1f} TiB"
+
+
 def natural_key(name: str) -> tuple[str, str]:
     """Return a sort key that ignores case and compares digits as numbers: ``step-2`` precedes ``step-10``."""
     return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name.casefold()), name

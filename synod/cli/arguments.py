@@ -52,6 +52,22 @@ class Duration(NumberRange):
         return super().convert(value, param, ctx)
 
 
+class Size(click.types.IntParamType):
+    """A number of bytes, with a decimal or a binary unit."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse the size, or fail with a usage error."""
+        match = re.fullmatch(r"(\d{1,18}(?:\.\d{1,9})?) ?(?:([KMGT])(i?)B|B)", str(value), re.IGNORECASE | re.ASCII)
+        if match is None and value != "0":
+            self.fail(f"{value!r} is not a number and a unit, such as 4096B, 500MB or 10GiB.", param, ctx)
+        if match is None:
+            return 0
+        power = "KMGT".index(match[2].upper()) + 1 if match[2] else 0
+        return round(float(match[1]) * int((1024 if match[3] else 1000) ** power))
+
+
 def combine_options(*options: Callable[[Any], Any]) -> Callable[[FC], FC]:
     """Return a decorator that adds several options, which the help lists in this order."""
     return lambda command: reduce(lambda inner, option: option(inner), reversed(options), command)

@@ -41,6 +41,8 @@ SECTIONS: Final = {
         "migrate": "Copy keys and leases from another store, or back to it.",
         "verify": "Compare the state of all running replicas at one log position.",
         "inspect": "Summarize the data DIRECTORY of a stopped replica, and report corruption.",
+        "usage": "Show the keys, live bytes, history and quota of each prefix.",
+        "quota": "Limit the data of a team, a key prefix or the whole store.",
         "compact": "Discard the versions that were superseded at or before REVISION.",
         "retention": "Turn automatic compaction on or off.",
         "defrag": "Return unused disk space of REPLICAS (default: all) to the file system, one replica at a time.",

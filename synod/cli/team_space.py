@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.access.teams import is_team_name
-from replica.text.output import printable
+from replica.text.output import format_bytes, printable
 from replica.text.plurals import counted
 from synod.cli.auth import Report, print_report
 from synod.cli.connection import connection_options, open_store
@@ -89,7 +89,6 @@ def _measure(store: Store, name: str, roots: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _usage_row(facts: dict[str, Any]) -> tuple[str, ...]:
-    from synod.metadata.maintenance.space.reports import format_bytes
     from synod.metadata.maintenance.teams.files import FileUsage
     from synod.metadata.maintenance.teams.usage import KeyUsage
 
@@ -123,7 +122,7 @@ def remove(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Permanently delete a team's roles, tokens, keys and files, protected models included.
+    """Permanently delete a team's roles, tokens, keys, quotas and files, protected models included.
 
     Its users remain. If this is interrupted, repeat it. The name can be used again once the cluster's history is
     compacted.
@@ -177,8 +176,6 @@ def _execute(store: Store, plan: RemovalPlan, *, compact: bool) -> int:
 
 
 def _describe(plan: RemovalPlan) -> Report:
-    from synod.metadata.maintenance.space.reports import format_bytes
-
     grants = plan.grants
     access = {
         "roles": ("delete the roles", grants.roles),

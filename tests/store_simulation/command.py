@@ -16,7 +16,7 @@ from .plan import PROTOCOLS
 from .planted import BUGS
 from .runner import Run
 from .scenario import LAST_PHASES, run_seed
-from .workloads import WORKLOADS
+from .workloads import ALL_WORKLOADS
 
 
 def _parse_seeds(text):
@@ -79,7 +79,7 @@ def _serve(verbose):
 @click.option("--protocol", type=click.Choice(PROTOCOLS))
 @_list_option("--faults", FAULTS)
 @_list_option("--operations", OPERATIONS)
-@_list_option("--workloads", WORKLOADS, may_be_empty=False)
+@_list_option("--workloads", ALL_WORKLOADS, may_be_empty=False)
 @click.option("--sickness", type=click.Choice(LAST_PHASES), help="What befalls one member, or all, after the faults.")
 @click.option("--grown", type=bool, help="Whether the cluster grows from one member.")
 @click.option("--plant", type=click.Choice(list(BUGS)), help="A bug that the checks should find.")

@@ -30,7 +30,9 @@ from replica.gateways.etcd.wait_queues import WaitQueues
 from replica.gateways.store import Store
 from replica.kv import evaluation
 from replica.kv.claims import Claims
+from replica.kv.history import History
 from replica.kv.operations import RevokeLease, Transaction
+from replica.kv.quotas import Quotas
 from replica.kv.sessions import Session
 from replica.node.administration.planning import ChangePlanner
 from replica.node.availability import Condition
@@ -326,6 +328,20 @@ def missing_key_satisfies_every_comparison():
     @_override(evaluation)
     def compare(original, condition, item):
         return item is None or original(condition, item)
+
+
+@_bug("quotas", "Quotas", seconds=2)
+def plain_puts_ignore_their_quota():
+    History._fitting_puts = lambda _, puts: puts
+
+
+@_bug("quotas, agreement", "Quotas", "crash")
+def restart_forgets_the_counts_of_quotas():
+    @_override(Quotas)
+    def load(original, quotas, store):
+        original(quotas, store)
+        for record in quotas.records.values():
+            record.used_bytes = 0
 
 
 @_bug("empty disks", "Counter", seconds=1, grown=True)

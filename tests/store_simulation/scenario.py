@@ -15,7 +15,7 @@ from .paused_renewals import check_paused_renewals
 from .plan import FIXED_MEMBERS, ROTATION, draw_plan
 from .progress import ProgressChecker
 from .sickness import SICKNESSES, check_sick_member, may_be_sick
-from .workloads import WORKLOADS
+from .workloads import ALL_WORKLOADS, WORKLOADS
 from .workloads.client import Client
 from .workloads.etcd import EtcdProbe
 from .workloads.keys import Probe
@@ -26,6 +26,7 @@ FAULTS_S = 8.0
 SICKNESS_SHARE = 0.3
 LAST_PHASES = (*SICKNESSES, "pause")
 GROWN_SHARE = 0.2
+QUOTAS_SHARE = 0.5
 EMPTY_DISK_SHARE = 0.2
 """Of the seeds whose cluster has not grown from one member. All the others end with that check."""
 RETRANSMISSION_S = 2.0
@@ -48,8 +49,9 @@ async def run_seed(
         sickness = stream("sickness").choice(LAST_PHASES)
     random = stream("kinds")
     faults, operations = choose(faults, FAULTS, 2, 6), choose(operations, OPERATIONS, 1, 3)
-    workloads = choose(workloads, WORKLOADS, 2, 4)
-    needs = {need for name in workloads for need in WORKLOADS[name].needs}
+    has_quotas = workloads is None and stream("has quotas").random() < QUOTAS_SHARE
+    workloads = [*choose(workloads, WORKLOADS, 2, 4), *["Quotas"] * has_quotas]
+    needs = {need for name in workloads for need in ALL_WORKLOADS[name].needs}
     needs |= {"pause": {"rate limit"}, "stall": {"sync thread"}}.get(sickness, set())
     plan = draw_plan(stream("plan"), protocol or ROTATION[seed % len(ROTATION)], needs)
     if grown is None:
@@ -59,7 +61,7 @@ async def run_seed(
     await cluster.start(dict.fromkeys(["Probe", "EtcdProbe", *workloads]))
 
     probes = [Client(cluster, cls(cluster, stream(cls.__name__))) for cls in (Probe, EtcdProbe)]
-    clients = [Client(cluster, WORKLOADS[name](cluster, stream(name))) for name in dict.fromkeys(workloads)]
+    clients = [Client(cluster, ALL_WORKLOADS[name](cluster, stream(name))) for name in dict.fromkeys(workloads)]
     for client in probes + clients:
         client.start()
     progress = ProgressChecker(cluster, probes)
@@ -93,6 +95,7 @@ async def run_seed(
         "faults": nemesis.injected,
         "commands": operator.succeeded,
         "revisions": len(cluster.ledger.changes) - 1,
+        "over_quota": sum(getattr(client.workload, "refusals", 0) for client in clients),
         "outage_s": round(progress.longest_outage_s, 1),
     }
 

@@ -83,10 +83,14 @@ class Store:
     transaction = blocking(AsyncStore.transaction)
     compact = blocking(AsyncStore.compact)
     execute = blocking(AsyncStore.execute)
+    set_quota = blocking(AsyncStore.set_quota)
+    remove_quota = blocking(AsyncStore.remove_quota)
 
     # ------------------------------------------------------------------------------------------------------ reading
 
     get = blocking(AsyncStore.get)
+    quotas = blocking(AsyncStore.quotas)
+    usage = blocking(AsyncStore.usage)
 
     def range(
         self,

@@ -143,6 +143,8 @@ def to_rpc_error(error: client.SynodError) -> RpcError:
         return USER_EMPTY.error()
     if isinstance(error, client.AuthChangeFailed) and error.code in _BY_AUTH_FAILURE:
         return _BY_AUTH_FAILURE[error.code].error()
+    if isinstance(error, client.QuotaExceeded):  # `NO_SPACE` cannot name the quota, and would suggest an alarm
+        return RpcError(Status.RESOURCE_EXHAUSTED, f"synod: database space exceeded: {error.reason}")
     for kind, etcd_error in _BY_KIND:
         if isinstance(error, kind):
             return etcd_error.error()

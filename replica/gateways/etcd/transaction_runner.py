@@ -17,6 +17,7 @@ from replica.client.errors import (
     ConditionFailed,
     InvalidArgument,
     LeaseUnknown,
+    QuotaExceeded,
     StorageFull,
     SynodError,
     TooLarge,
@@ -85,6 +86,8 @@ class TransactionRunner:
                 done: kv.NestedTransacted = await self._commit(parsed, parsed.native, grant)
         except ConditionFailed:
             raise errors.KEY_NOT_FOUND.error() from None
+        except QuotaExceeded:
+            raise
         except (TooLarge, StorageFull, Unsupported):
             return None
         except InvalidArgument as error:

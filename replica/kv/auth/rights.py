@@ -36,10 +36,10 @@ _OWN: Final = (
     kv.GetAccount,
     *get_args(kv.SelfServiceOperation),
 )
-_READS: Final = (kv.Get, kv.Range, kv.DescribeLease, kv.ListLeases, *_OWN)
+_READS: Final = (kv.Get, kv.Range, kv.DescribeLease, kv.ListLeases, kv.ListQuotas, kv.MeasureUsage, *_OWN)
 _WRITES: Final = (kv.Put, kv.Delete, kv.DeleteRange, kv.Add, kv.NestedTransaction, kv.LeaseOperationBase)
 _ON_KEY: Final = frozenset({kv.Put, kv.Get, kv.Delete, kv.Add, kv.Compare})
-_ON_INTERVAL: Final = frozenset({kv.Range, kv.DeleteRange, kv.Unchanged})
+_ON_INTERVAL: Final = frozenset({kv.Range, kv.DeleteRange, kv.Unchanged, kv.ListQuotas, kv.MeasureUsage})
 
 _AFTER_ALL_KEYS: Final = b"\xff" * kv.BOUND_BYTES_MAX
 
@@ -79,6 +79,8 @@ def required_level(operation: kv.AnyOperation) -> tuple[Level, str]:
         return Level.WRITE, "writing"
     if isinstance(operation, kv.Transaction):
         return max(map(required_level, (*operation.then, *operation.otherwise)), default=(Level.READ, "reading"))
+    if isinstance(operation, kv.QuotaOperationBase):
+        return Level.ADMIN, "changing a quota"
     if isinstance(operation, kv.ImportOperationBase):
         return Level.ADMIN, "importing"
     return Level.ADMIN, "compacting" if isinstance(operation, kv.Compact) else type(operation).__name__
@@ -179,7 +181,7 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
                     return reason
         case kv.NestedTransaction():
             return next(filter(None, (_scope_denial(rights, part, history) for part in operation.accesses())), "")
-        case kv.Range() | kv.Unchanged():
+        case kv.Range() | kv.Unchanged() | kv.ListQuotas() | kv.MeasureUsage():
             return interval_denial(rights, "read", operation.first, operation.last, history)
         case kv.Add() | kv.ReleaseClaim():
             return _key_denial(rights, "write", operation.key, history) or _key_denial(
@@ -192,7 +194,9 @@ def _scope_denial(rights: Rights, operation: kv.AnyOperation | kv.Condition, his
             return _lease_denial(rights, "write", operation.lease, history)
         case kv.DescribeLease(names=True):
             return _lease_denial(rights, "read", operation.lease, history)
-        case kv.ImportOperationBase() | kv.AuthOperationBase() if not isinstance(operation, _READS):
+        case kv.ImportOperationBase() | kv.AuthOperationBase() | kv.QuotaOperationBase() if not isinstance(
+            operation, _READS
+        ):
             # An administrator that is confined to prefixes must not be able to widen its own rights.
             return "" if rights.writable == ALL_KEYS else _outside(rights, "write", "the whole key space")
     return ""

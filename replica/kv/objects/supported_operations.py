@@ -22,12 +22,15 @@ from replica.kv.operations import (
     ImportOperationBase,
     KeepAlive,
     ListLeases,
+    MeasureUsage,
     NestedTransaction,
     OnBehalf,
     OpenSession,
     Put,
+    QuotaOperationBase,
     RaiseFeatureLevel,
     Range,
+    ReclaimingTransaction,
     ReleaseClaim,
     RevokeLease,
     Transaction,
@@ -74,6 +77,10 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "deleting an interval"
         case NestedTransaction():
             return "a nested transaction"
+        case MeasureUsage():
+            return "the usage by prefix"
+        case QuotaOperationBase() | ReclaimingTransaction():
+            return "a quota"
         case Compact():
             return "compaction"
         case ImportOperationBase():

@@ -1,4 +1,4 @@
-"""The audit log: denials, administrative calls, and changes of users, roles and tokens. It never holds a secret."""
+"""The audit log: denials, administrative calls, and changes of rights and quotas. It never holds a secret."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class AuditLog:
             self._log().info("audit", action=action, by=by, **names, request=request, outcome=outcome)
 
     def record_applied(self, by: str, operation: kv.AnyOperation, result: kv.AnyResult, **names: str) -> None:
-        """Log an operation that the state machine denied, or one that changes access control."""
+        """Log an operation that the state machine denied, or one that changes access control or a quota."""
         details = {}
         if isinstance(operation, kv.WithRoles):
             details["roles"] = "all" if operation.roles is None else str(operation.roles)
@@ -71,7 +71,8 @@ class AuditLog:
             details = {"address": operation.address, "has_groups_claim": str(operation.has_groups_claim)}
             operation = operation.operation
         action = type(operation).__name__
-        if isinstance(result, kv.Failed) and not result.code.startswith(kv.AuthFailure.PREFIX):
+        is_invalid_quota = isinstance(operation, kv.SetQuota) and getattr(result, "code", "") == kv.Failure.INVALID
+        if isinstance(result, kv.Failed) and not (result.code.startswith(kv.AuthFailure.PREFIX) or is_invalid_quota):
             self.record_denial(by, action, result.message, **names)
             return
         if isinstance(operation, kv.LoginOperation) and not self._within_limit("login"):  # any client may attempt one

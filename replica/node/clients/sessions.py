@@ -194,7 +194,9 @@ class Sessions:
             if isinstance(operation, kv.Compact) and not (isinstance(result, kv.Failed) and result.code in _DENIALS):
                 self._audit_compaction(outcome.session, operation, result)
                 continue
-            changed = changed or not (isinstance(result, kv.Failed) or isinstance(operation, kv.LoginOperation))
+            changed = changed or not (
+                isinstance(result, kv.Failed) or isinstance(operation, kv.LoginOperation | kv.QuotaOperationBase)
+            )
             if local:
                 by, names = access.describe(principal)
                 access.audit_log.record_applied(by, operation, result, **names)

@@ -1,10 +1,11 @@
-"""Background tasks that propose lease expiry, compaction and feature level upgrades while the replica leads."""
+"""Background tasks that propose lease expiry, compaction, feature level upgrades and the counts of quotas."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -14,7 +15,15 @@ from msgspec.structs import replace
 from replica.consensus.interface import Reject
 from replica.driver.protocol_driver import ProtocolDriver
 from replica.kv.batches import decode_results
-from replica.kv.operations import HOLD_LEASES, AnyOperation, Compact, LeaseRevoked, RaiseFeatureLevel, RevokeLease
+from replica.kv.operations import (
+    HOLD_LEASES,
+    AnyOperation,
+    Compact,
+    CountQuota,
+    LeaseRevoked,
+    RaiseFeatureLevel,
+    RevokeLease,
+)
 from replica.kv.retention import Retention, read_retention
 from replica.node.availability import Availability
 from replica.node.config import CompactionPolicy, NodeConfig
@@ -33,6 +42,12 @@ COMPACTION_POLL_S: Final = 1.0
 
 RAISE_RETRY_S: Final = 0.1
 """Interval between attempts to record the cluster's feature level in the replicated state."""
+
+COUNT_PAUSE_S: Final = 0.01
+"""The pause between two pages of a new quota, which leaves about half the time to clients."""
+
+COUNT_TIMEOUT_S: Final = 5.0
+"""After this long, a page counts as lost. A duplicate only counts the next one."""
 
 
 class Proposer(Protocol):
@@ -85,6 +100,7 @@ class LeaderDuties:
         self._has_leases = asyncio.Event()
         self._configured = engine.config.compaction
         self._raise_in_flight = False
+        self._is_counting_quotas = False
 
     def start(self) -> None:
         """Start the background tasks."""
@@ -151,6 +167,9 @@ class LeaderDuties:
         checked_at = -math.inf
         while self._engine.state.ordered is not None:
             await asyncio.sleep(min(self._configured.every_s, COMPACTION_POLL_S))
+            if not self._is_counting_quotas and self._has_quota_to_count():  # it shares this timer
+                self._is_counting_quotas = True
+                self._engine.spawn(self._count_quotas())
             if now() - checked_at < self._configured.every_s or not self._engine.running:
                 continue
             compactor.policy = self.compaction_policy()
@@ -174,6 +193,22 @@ class LeaderDuties:
     def _compact(self, revision: int) -> None:
         self._engine.log.debug("compaction", revision=revision)
         self._engine.propose_system([Compact(revision)])
+
+    def _has_quota_to_count(self) -> bool:
+        return self._engine.state.history.quotas.next_to_count is not None and bool(self._engine.leader_term())
+
+    async def _count_quotas(self) -> None:
+        """Propose one page at a time, until all quotas are in force or the leadership ends."""
+        try:
+            while self._has_quota_to_count():
+                outcomes: asyncio.Queue[bytes | Reject] = asyncio.Queue()
+                self._engine.propose_system([CountQuota()], outcomes.put_nowait)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(COUNT_TIMEOUT_S):
+                        await outcomes.get()
+                await asyncio.sleep(COUNT_PAUSE_S)
+        finally:
+            self._is_counting_quotas = False
 
     async def replicate_feature_level(self) -> None:
         """Keep the gate and the replicated state at the same level, until both have the advertised one."""

@@ -45,6 +45,8 @@ def sample_gauges(
         for check in monitor.certificates
         for role, certificate in check.in_use(time.time()).items()
     }
+    if engine.state.ordered is not None:
+        metrics.quotas = [record.describe() for record in engine.state.history.quotas.in_order()]
     leader = nominal_leader(engine, links.transport)
     metrics.gauges = {
         "ready": not engine.health.why_not_ready(),

@@ -24,7 +24,7 @@ from replica.kv.export import (
     system_keys,
     tombstone,
 )
-from replica.kv.features import LEVEL_5, LEVEL_6, LEVEL_7
+from replica.kv.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_10
 from replica.kv.machine import StateMachine
 from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.store import Reader, Store
@@ -107,6 +107,8 @@ def _complete_header(header: BackupHeader, machine: StateMachine) -> BackupHeade
 def _version_for(records: tuple[StateRecord, ...]) -> int:
     """Return the earliest backup format whose readers understand these settings."""
     level = settings_level(records)
+    if level >= LEVEL_10:
+        return 6
     if level >= LEVEL_7:
         return 5
     if level >= LEVEL_6:

@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 from prometheus_client.registry import Collector
 
+from replica.kv.operations import Quota
+
 from .metrics import GAUGES, NodeMetrics
 from .peer_metrics import PeerMetrics
 
@@ -30,6 +32,7 @@ def metric_catalog(*collectors: Callable[[NodeMetrics], Collector]) -> list[Metr
     metrics.gauges, metrics.round_trips, metrics.counted = dict.fromkeys(GAUGES, 0), {0: 0.0}, {"NAME": 0}
     metrics.protocol, metrics.certificate_expiry = "NAME", {("peer", "leaf"): 0.0}
     metrics.peers = {0: PeerMetrics()}
+    metrics.quotas = [Quota(b"", 0, 0)]
     for make in collectors:
         metrics.registry.register(make(metrics))
     return [

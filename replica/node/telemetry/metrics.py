@@ -7,7 +7,7 @@ time. Each replica has its own registry, so that several can run in one process.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -16,6 +16,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from replica.consensus.notices import CampaignCause, StepDownCause
+from replica.kv.operations import Quota
 from replica.rpc.link import Traffic
 
 from .health_state import HealthState
@@ -121,6 +122,7 @@ class NodeMetrics(Collector):
         self.health = HealthState()
         self.certificate_expiry: Mapping[tuple[str, str], float] = {}
         """Unix time by listener and certificate."""
+        self.quotas: Sequence[Quota] = ()
         self.iterations = 0
         self.events = 0
         self.operations_proposed = 0
@@ -246,6 +248,7 @@ class NodeMetrics(Collector):
         yield from self.requests.collect()
         yield from self._collect_elections()
         yield from self._collect_health()
+        yield from self._collect_quotas()
         # The sample is stale while the event loop is blocked.
         gauges = {**self.gauges, "ready": not self.health.why_not_ready()} if self.gauges else {}
         for name, gauge in gauges.items():
@@ -267,6 +270,17 @@ class NodeMetrics(Collector):
             for cause, count in dict(counts).items():
                 family.add_metric([cause], count)
             yield family
+
+    def _collect_quotas(self) -> Iterator[Metric]:
+        text = "A quota's limit. The prefix is empty for the whole store."
+        limit = GaugeMetricFamily("synod_quota_limit_bytes", text, labels=["prefix"])
+        used = GaugeMetricFamily("synod_quota_used_bytes", "Live keys and values under a quota.", labels=["prefix"])
+        for quota in self.quotas:
+            prefix = quota.prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")  # labels must differ
+            limit.add_metric([prefix], quota.limit_bytes)
+            used.add_metric([prefix], quota.used_bytes)
+        yield limit
+        yield used
 
     def _collect_health(self) -> Iterator[Metric]:
         text = "Result of a health check: 0 passes, 1 is a warning, 2 keeps the replica from serving."

@@ -35,11 +35,12 @@ from replica.system.platforms import O_NOFOLLOW, flush
 
 from .frames import FrameReader, frame, open_private
 
-BACKUP_VERSION: Final = 5
+BACKUP_VERSION: Final = 6
 """Format 2 adds `BackupHeader.records` and `BackupHeader.per_key`. A backup without them has format 1, which earlier
 releases restore. Format 3 marks records of feature level 5: a release that ignored them would widen tokens' rights.
 Format 4 marks those of level 6: such a release would admit people who are blocked or suspended.
 Format 5 marks those of level 7: such a release would not delete them with their user, and so diverge from this one.
+Format 6 marks quotas: such a release would neither enforce them nor keep their counts.
 """
 
 FRAME_BYTES: Final = 256 << 10
@@ -73,7 +74,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     leases: tuple[tuple[int, int], ...] = ()
     """The ID and TTL in milliseconds of every lease."""
     records: tuple[tuple[str, bytes, bytes], ...] = ()
-    """The users, roles and tokens, as records of the state (`replica.kv.export`)."""
+    """The users, roles, tokens and quotas, as records of the state (`replica.kv.export`)."""
     behind: str = ""
     """Why acknowledged writes may be missing; empty if none is."""
     keys_only: str = ""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from replica.text.output import json_text, printable
+from replica.text.output import format_bytes, json_text, printable
 from synod.cli.arguments import Duration
 from synod.cli.datasets.progress import progress_reporter
 from synod.cli.exit_status import EXIT_STATUS_HELP, status_of
@@ -268,7 +268,6 @@ def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> i
 @store_options
 def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any) -> None:
     """Print where the space is, by category, experiment and run, and what gc would free."""
-    from synod.metadata.maintenance.space.reports import format_bytes
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         space = metadata.usage(limit=limit, artifacts=artifacts)

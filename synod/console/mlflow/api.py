@@ -63,6 +63,7 @@ _ERROR_CODES: Final[tuple[tuple[type[Exception], str], ...]] = (
     (metadata_errors.Superseded, "RESOURCE_CONFLICT"),
     (client_errors.InvalidArgument, "INVALID_PARAMETER_VALUE"),
     (metadata_errors.StaleRevision, "INVALID_PARAMETER_VALUE"),
+    (client_errors.QuotaExceeded, "BAD_REQUEST"),  # after its retries, MLflow's client would not show the message
     (client_errors.Overloaded, "REQUEST_LIMIT_EXCEEDED"),
     (client_errors.Conflict, "TEMPORARILY_UNAVAILABLE"),
     (metadata_errors.MetadataError, "BAD_REQUEST"),

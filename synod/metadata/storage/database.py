@@ -25,6 +25,7 @@ from replica.client.errors import (
     NotCommitted,
     Overloaded,
     PermissionDenied,
+    QuotaExceeded,
     StorageFull,
     Unavailable,
     Unsupported,
@@ -38,6 +39,7 @@ from replica.kv.operations import (
     Got,
     Identity,
     Ranged,
+    ReclaimingTransaction,
     Transacted,
     Transaction,
     WhoAmI,
@@ -94,14 +96,20 @@ _building: Final[ContextVar[TransactionBuilder | None]] = ContextVar("building",
 DELETION_RETRIES: Final = 8
 """Repetitions of a deletion that a nearly full disk rejects."""
 
-_reclaiming: Final = ContextVar("reclaiming", default=False)
+_MARKING: Final = 1
+_FREEING: Final = 2
+
+_reclaiming: Final = ContextVar("reclaiming", default=0)
 
 
 @contextmanager
-def reclaiming(*, when: bool = True) -> Iterator[None]:
-    """Mark this task's writes as part of a deletion, so that they may use the reserve of a nearly full disk."""
+def reclaiming(*, when: bool = True, is_permanent: bool = False) -> Iterator[None]:
+    """Mark this task's writes as part of a deletion, which may use a full disk's reserve and a full quota's allowance.
+
+    Only a deletion that ``is_permanent``, and so frees space, gets the whole allowance.
+    """
     outer = _reclaiming.get()
-    _reclaiming.set(outer or when)
+    _reclaiming.set(max(outer, _FREEING if is_permanent else _MARKING) if when else outer)
     try:
         yield
     finally:
@@ -517,20 +525,39 @@ class Database:
             return await send(operation)
 
     async def _execute(self, operation: Put | Transaction) -> object:
+        if not _reclaiming.get():
+            return await self.retry(lambda: self.store.execute(operation))
         txn = operation if isinstance(operation, Transaction) else Transaction((), (operation,), ())
-        if not _reclaiming.get() or len(txn.conditions) + len(txn.then) + len(txn.otherwise) >= OPERATIONS_MAX:
+        try:
+            return await self._execute_on_full_disk(operation, txn)
+        except QuotaExceeded:  # only now is the cluster known to support this operation
+            deletion = ReclaimingTransaction(txn.conditions, txn.then, txn.otherwise, _reclaiming.get() == _FREEING)
+        return await self.retry(lambda: self.store.execute(deletion))
+
+    async def _execute_on_full_disk(self, operation: Put | Transaction, txn: Transaction) -> object:
+        """Execute a step of a deletion, which is also given as ``txn``, even if the disk is nearly full."""
+        if len(txn.conditions) + len(txn.then) + len(txn.otherwise) >= OPERATIONS_MAX:
             return await self.retry(lambda: self.store.execute(operation))
         if not self._was_full:
-            with suppress(StorageFull):
-                return await self.retry(lambda: self.store.execute(operation))
+            if (result := await self._execute_unless_disk_is_full(operation)) is not None:
+                return result
             self._was_full = True
         # Replicas count a transaction that deletes a range as a deletion. This range holds no key.
         marker = DeleteRange(self.keys.layout + b"\x00", self.keys.layout + b"\x00\x00")
         deletion = Transaction(txn.conditions, (*txn.then, marker), txn.otherwise)
         for _ in range(DELETION_RETRIES):  # a batch is rejected as a whole, and may hold another task's write
-            with suppress(StorageFull):
-                return await self.retry(lambda: self.store.execute(deletion))
+            if (result := await self._execute_unless_disk_is_full(deletion)) is not None:
+                return result
         return await self.retry(lambda: self.store.execute(deletion))
+
+    async def _execute_unless_disk_is_full(self, operation: Put | Transaction) -> object | None:
+        try:
+            result: object = await self.retry(lambda: self.store.execute(operation))
+        except QuotaExceeded:
+            raise
+        except StorageFull:
+            return None
+        return result
 
     async def retry(self, send: Callable[[], Awaitable[R]]) -> R:
         """Send an idempotent request, and resend it if the cluster does not answer.

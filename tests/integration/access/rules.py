@@ -81,6 +81,10 @@ OPERATIONS = [
     *((ANY, own) for own in (kv.AddSignIn("4" * 64, 1.0), kv.GetSignIn("4" * 64), kv.RemoveSignIn("4" * 64))),
     *((ANY, own) for own in (kv.GetAccount(), kv.RemoveLogin(), kv.WithRoles(kv.AddOwnToken("x", "5" * 64), ("x",)))),
     (ADMIN, kv.Compact(1 << 40)),
+    *((READ, read) for read in (kv.ListQuotas(b"md/~", b"md0"), kv.MeasureUsage(b"md/~", b"md0"))),
+    *((ALL_KEYS, read) for read in (kv.ListQuotas(b"", b""), kv.MeasureUsage(b"", b""))),
+    (WRITE, kv.ReclaimingTransaction((), (), (kv.Delete(KEY),))),
+    *((ROOT, change) for change in (kv.SetQuota(b"md/~", 1 << 40), kv.RemoveQuota(b"md/~"))),
     *(
         (ROOT, operation)
         for operation in (

@@ -255,6 +255,14 @@ async def test_disks_are_compacted_and_compared(reader):
 
 
 @pytest.mark.heavy
+@pytest.mark.manual("how-to/quotas.md")
+async def test_quotas_are_set_and_the_usage_is_shown(reader):
+    async with production(reader, 1):
+        await reader.prepare("synod team add vision")
+        await reader.follow()
+
+
+@pytest.mark.heavy
 @pytest.mark.manual("how-to/security.md")
 async def test_a_cluster_is_secured(reader):
     async with production(reader, 1):

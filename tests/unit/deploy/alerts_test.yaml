@@ -73,6 +73,23 @@ tests:
             exp_annotations:
               summary: The store refuses writes, for lack of disk space or because the alarm NOSPACE is raised.
               description: "`synod status` says which. Free space, or delete and compact; or run `etcdctl alarm disarm`."
+  - interval: 1m # the whole store nears its quota, a team stays below its own, and a prefix is frozen
+    input_series:
+      - { series: 'synod_quota_used_bytes{job="synod", instance="1"}', values: 70+1x20 }
+      - { series: 'synod_quota_limit_bytes{job="synod", instance="1"}', values: 100x20 }
+      - { series: 'synod_quota_used_bytes{job="synod", instance="1", prefix="teams/a/"}', values: 8x20 }
+      - { series: 'synod_quota_limit_bytes{job="synod", instance="1", prefix="teams/a/"}', values: 10x20 }
+      - { series: 'synod_quota_used_bytes{job="synod", instance="1", prefix="old/"}', values: 8x20 }
+      - { series: 'synod_quota_limit_bytes{job="synod", instance="1", prefix="old/"}', values: 0x20 }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: SynodQuotaNearlyFull, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: SynodQuotaNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: synod }
+            exp_annotations:
+              summary: The quota of the whole store is 85% full.
+              description: "`synod usage` shows what takes the space. Delete data, or raise it with `synod quota set`."
   - interval: 1m # one replica has outgrown its disk; the other only writes a merged layer for a while
     input_series:
       - { series: 'synod_state_bytes{job="synod", instance="1"}', values: 7x90 }

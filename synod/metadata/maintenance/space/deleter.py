@@ -226,7 +226,7 @@ async def delete_selection(
     """Delete objects, and with a policy remove their files."""
     report = Deletion(dry_run=dry_run)
     executor = PlanExecutor(backend, report)
-    with reclaiming():
+    with reclaiming(is_permanent=True):
         await executor.delete(select, scope)
     await _remove_files(backend, policy, report, executor.artifacts)
     if experiments := executor.traced.intersection(report.deleted):
@@ -239,7 +239,7 @@ async def purge_artifact(
 ) -> tuple[Artifact, Deletion]:
     """Purge an artifact with its reports, and remove what this machine can reach of their content."""
     eraser = Eraser(backend.db, backend.assets)
-    with reclaiming():
+    with reclaiming(is_permanent=True):
         before, after = await eraser.purge(id_of(ref))
     purged = [*eraser.reports, before]
     report = Deletion(purged={each.id: each.label for each in purged})
@@ -255,7 +255,7 @@ async def purge_artifact(
 async def _remove_files(backend: Backend, policy: Policy | None, report: Deletion, deleted: Sequence[Artifact]) -> None:
     try:
         if policy is not None:
-            with reclaiming():
+            with reclaiming(is_permanent=True):
                 await FileCollector(backend, policy, report, deleted).collect()
     except SynodError as error:  # raising it would say that the deletion had no effect
         report.errors.append(f"the files are left to synod md gc: {error.reason}")

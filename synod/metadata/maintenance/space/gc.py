@@ -126,7 +126,7 @@ class GarbageCollector:
         report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
         adopted = await self._adopt(_store_ids(adopt, "adopt"), _store_ids(withdraw, "withdraw"), report)
         policy = msgspec.structs.replace(policy, adopt=adopted)
-        with reclaiming():
+        with reclaiming(is_permanent=True):
             await self._collect(policy, checkpoints, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
         store = self._backend.files.identity.id  # read for the survey

@@ -8,6 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from replica.text.output import format_bytes
 from synod.metadata.model import FILE_TYPE
 
 Progress: TypeAlias = Callable[[str, int, int], object]
@@ -99,15 +100,6 @@ class Usage(msgspec.Struct, kw_only=True):
     """The largest ones, in descending order."""
     garbage: Deletion = msgspec.field(default_factory=Deletion)
     """What a garbage collection without a grace period would do."""
-
-
-def format_bytes(size: float) -> str:
-    """Format a size with a binary unit."""
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size < 1024:
-            return f"{size:.{0 if unit == 'B' else 1}f} {unit}"
-        size /= 1024
-    return f"{size:,.1f} TiB"
 
 
 def ignore_progress(_stage: str, _done: int, _total: int) -> None:

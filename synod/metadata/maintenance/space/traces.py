@@ -77,7 +77,7 @@ class TraceDeleter:
     async def delete(self, records: Sequence[TraceRecord]) -> None:
         """Delete traces, and then their files."""
         if not self._report.dry_run:
-            with reclaiming():
+            with reclaiming(is_permanent=True):
                 records = [record for record in await map_concurrently(self._delete_record, records) if record]
         self._report.traces += len(records)
         if not records or self._removable is None:
@@ -147,7 +147,7 @@ class TraceDeleter:
 
         pages = self._db.scan_prefix(self._db.keys.trace_links, self._db.newest_revision)
         keys = [item.key async for page in pages for item in page if decode_links(item).time_ms <= expired_ms]
-        with reclaiming():
+        with reclaiming(is_permanent=True):
             await map_concurrently(lambda key: self._db.transact(None, partial(drop, key), prefetch=[key]), keys)
 
     async def _delete_record(self, selected: TraceRecord) -> TraceRecord | None:

@@ -14,8 +14,9 @@ from typing import Final, NamedTuple
 from replica.access.teams import team_keys, team_prefix
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
-from replica.client.errors import Compacted
+from replica.client.errors import Compacted, QuotaExceeded, Unsupported
 from replica.client.ranges import successor
+from replica.kv.operations import Put, ReclaimingTransaction, Result
 from synod.metadata.maintenance.teams.files import DirectFiles, FileUsage, ServedFiles, locate_files
 from synod.metadata.maintenance.teams.grants import Grants, find_grants, revoke_grants
 from synod.metadata.maintenance.teams.usage import owned_prefixes, scan_keys
@@ -89,7 +90,7 @@ async def _find_unknown(store: AsyncStore, team: str, places: Sequence[DirectFil
 async def remove_team(store: AsyncStore, plan: RemovalPlan) -> int:
     """Delete a team, with what it has gained since the plan. Returns the revision from which history lacks it."""
     team, prefix = plan.team, team_prefix(plan.team)
-    await store.put(TOMBSTONES + team, _BEGUN)
+    await _put_tombstone(store, team, _BEGUN)
     await revoke_grants(store.auth, await _read_grants(store, team))
     await store.delete(Keys(prefix).layout)  # fences open clients, and hides the rest from backups and gc
     await _delete_keys(store, team)
@@ -99,7 +100,28 @@ async def remove_team(store: AsyncStore, plan: RemovalPlan) -> int:
     locator = RootLocator(store, prefix)
     if await locator.recorded():
         await locator.record(RootRecord())
-    return (await store.put(TOMBSTONES + team, _FINISHED)).revision
+    for quota in await _find_quotas(store, team):
+        await store.remove_quota(quota)
+    return await _put_tombstone(store, team, _FINISHED)
+
+
+async def _put_tombstone(store: AsyncStore, team: str, state: bytes) -> int:
+    """Write the state of a removal, even if the whole store's quota is full. Returns the revision."""
+    put = Put((TOMBSTONES + team).encode(), state)
+    try:
+        result: Result = await store.execute(put)
+    except QuotaExceeded:
+        result = await store.execute(ReclaimingTransaction((), (put,), (), is_permanent=True))
+    return result.revision
+
+
+async def _find_quotas(store: AsyncStore, team: str) -> list[bytes]:
+    """Return the prefixes among a team's keys that have a quota."""
+    try:
+        quotas = await store.quotas()
+    except Unsupported:  # by the last release
+        return []
+    return [quota.prefix for quota in quotas if quota.prefix.startswith(team_keys(team).encode())]
 
 
 async def unfinished_removals(store: AsyncStore) -> list[str]:
