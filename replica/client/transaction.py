@@ -59,9 +59,6 @@ class TransactionStore(ExpiryStore, Protocol):
     def value(self, value: Text, /) -> bytes:
         """Convert a value to bytes. Raises `TooLarge`."""
 
-    def execute(self, operation: Any, /, *, timeout_s: float | None) -> Awaitable[Any]:
-        """Send a write."""
-
     def read(self, operation: ReadOperation, /, *, timeout_s: float | None) -> Awaitable[AnyResult]:
         """Send a read."""
 
