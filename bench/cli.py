@@ -307,6 +307,7 @@ def _subject_of(suite: Suite) -> object:
 @click.option("--saturate", is_flag=True, help="Increase the load until throughput stops growing.")
 @click.option("--warm-up", "warm_up_s", type=Duration(), default=1.0, show_default=True, help="Warm-up time.")
 @click.option("--processes", type=int, default=1, show_default=True, help="Generator processes in each region.")
+@click.option("--pinned", is_flag=True, help="Keep each generator at one replica, instead of all equally near ones.")
 @click.option("--replicas", type=int, default=3, show_default=True, help="Cluster size.")
 @click.option("--topology", default="", help="Regions and their round trips; see `synod bench list`.")
 @click.option(
@@ -380,6 +381,7 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
         "warm_up_s": options["warm_up_s"],
         "processes": options["processes"],
         "arrivals": options["arrivals"],
+        "pinned": options["pinned"],
     }
     given = options["in_flight"]
     counts = [_default_in_flight(options)] if given is None else _parse_numbers("--in-flight", given, int)

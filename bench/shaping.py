@@ -15,6 +15,7 @@ and no proxy process distorts the measurement.
 - ``ADDRESS=REGION@OTHER`` is a replica that advertises ADDRESS but is reached at OTHER, for clients inside the
   replicas' network.
 - Without a topology nothing is delayed, for example because the kernel shapes the links.
+- With ``home=1`` the client uses the first replica whenever that can serve it, instead of drawing a near one.
 """
 
 from __future__ import annotations
@@ -51,19 +52,24 @@ QUEUED_FRAMES_MAX: Final = 1024
 
 
 def shaped_url(
-    replicas: Mapping[str, str], *, region: str, topology: str, reached: Mapping[str, str] | None = None
+    replicas: Mapping[str, str],
+    *,
+    region: str,
+    topology: str,
+    reached: Mapping[str, str] | None = None,
+    home: bool = False,
 ) -> str:
     """Return the URL for a client in ``region``.
 
     ``replicas`` maps client addresses to regions, and ``reached`` maps them to the addresses to dial. With an empty
-    ``topology`` nothing is delayed.
+    ``topology`` nothing is delayed. With ``home`` the client stays at the first replica.
     """
     reached = reached or {}
     places = ",".join(
         f"{address}={quote(place)}" + (f"@{reached[address]}" if reached.get(address, address) != address else "")
         for address, place in replicas.items()
     )
-    return f"{SCHEME}://{places}?{urlencode({'region': region, 'topology': topology})}"
+    return f"{SCHEME}://{places}?{urlencode({'region': region, 'topology': topology})}{'&home=1' * home}"
 
 
 def shaped_port(url: str, options: PortOptions) -> ShapedPort:
@@ -91,7 +97,9 @@ def shaped_port(url: str, options: PortOptions) -> ShapedPort:
                 f"(available: {', '.join(topology.regions.names)})"
             )
     port = GrpcPort(",".join(regions), options)
-    return ShapedPort(port, topology=topology, region=region, regions=regions, reached=reached)
+    return ShapedPort(
+        port, topology=topology, region=region, regions=regions, reached=reached, prefers_first="home" in fields
+    )
 
 
 class StreamShaper(Shaper):
@@ -140,7 +148,9 @@ class ShapedPort:
         regions: Mapping[str, str],
         reached: Mapping[str, str] | None = None,
         randomness: random.Random | None = None,
+        prefers_first: bool = False,
     ) -> None:
+        self.prefers_first = prefers_first
         self._port = port
         self._topology = topology
         self._region = region
@@ -162,6 +172,8 @@ class ShapedPort:
     async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
         """Open a delayed stream to ``endpoint``."""
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
+        if self._topology is None:  # there is nothing to learn, and a wrapper would slow the stream
+            return await self._port.attach(address, hello)
         if link.harmless:
             return _WelcomeTap(await self._port.attach(address, hello), self._learn)
         timers = self._fine_timers()

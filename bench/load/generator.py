@@ -39,6 +39,7 @@ from bench.load.history import EXTENSIONS_MAX, Recorder, Recording
 from bench.load.measurements import LatencyCollector, Measurements, Window
 from bench.load.metadata.ledger import RunLedger
 from bench.load.plugins import PluginClient, import_plugin
+from bench.load.spreading import Rotation, Spread, SpreadClient
 from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.operations import OperationStream
@@ -90,6 +91,10 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
     plugin_options: dict[str, Any] = {}
     canaries: bool = False
     """Whether it runs its region's canaries (`bench.load.canaries`)."""
+    nearest_urls: tuple[str, ...] = ()
+    """A URL for each of the equally near replicas that it uses in turn."""
+    spread: Spread = ""
+    """The operations that go to those. The others go to ``url``."""
 
     @property
     def canary_prefix(self) -> str:
@@ -146,6 +151,8 @@ class GeneratorResult(msgspec.Struct, kw_only=True):
     ledgers: list[RunLedger] = []
     """What the users of a metadata mix wrote."""
     canaries: Recording = msgspec.field(default_factory=Recording)
+    sessions: int = 0
+    """The number of replicas over which it spread its load."""
 
 
 def trace_shares(specs: Sequence[GeneratorSpec]) -> Sequence[RecordFile | None]:
@@ -159,6 +166,14 @@ def window_of(load: Load, start: float) -> Window:
     begin = start + load.warm_up_s
     end = begin + load.seconds
     return Window(start=start, measured_from=begin, measured_to=end, end=end + load.cool_down_s)
+
+
+def _create_spread_client(spec: GeneratorSpec) -> Client:
+    if not spec.spread or spec.nearest_urls == (spec.url,):
+        return _create_client(spec)
+    in_flight = max(1, spec.in_flight // len(spec.nearest_urls))
+    clients = [_create_client(msgspec.structs.replace(spec, url=url, in_flight=in_flight)) for url in spec.nearest_urls]
+    return SpreadClient(Rotation(clients, _create_client(spec) if spec.spread == "reads" else None))
 
 
 def _create_client(spec: GeneratorSpec) -> Client:
@@ -185,7 +200,7 @@ async def _generate(
     spec: GeneratorSpec, start_line: asyncio.Future[bytes], traced: RecordFile | None
 ) -> GeneratorResult:
     stream = spec.operations(traced)
-    client = _create_client(spec)
+    client = _create_spread_client(spec)
     await _open(client)
     try:
         loaded = Recorder(stream, sys.maxsize)
@@ -218,6 +233,7 @@ async def _generate(
             measured=measured,
             recording=recorder.finish(client.result),
             loaded=preload,
+            sessions=max(1, len(spec.nearest_urls)),
             cpu_user_s=used.ru_utime - usage.ru_utime,
             cpu_system_s=used.ru_stime - usage.ru_stime,
             memory_bytes=peak_resident_bytes(),
@@ -237,7 +253,9 @@ async def _generate_calls(spec: GeneratorSpec, start_line: asyncio.Future[bytes]
         driver = MetadataDriver(spec.workload, site, operations_max=operations_max)
         try:
             names = [f"user-{spec.client}-{index}" for index in range(spec.in_flight)]
-            await asyncio.to_thread(driver.prepare, names, seed=spec.seed, preload=bool(spec.preload))
+            await asyncio.to_thread(
+                driver.prepare, names, seed=spec.seed, preload=bool(spec.preload), urls=spec.nearest_urls
+            )
             _report(Progress(state="ready"))
             window = window_of(spec.load, msgspec.json.decode(await start_line, type=Start).at)
             arrivals = None
@@ -254,6 +272,7 @@ async def _generate_calls(spec: GeneratorSpec, start_line: asyncio.Future[bytes]
         recording=driver.aliases.finish(),
         loaded=driver.preloaded.finish(),
         ledgers=driver.ledgers(),
+        sessions=max(1, len(spec.nearest_urls[: spec.in_flight])),
         cpu_user_s=used.ru_utime - usage.ru_utime + console_s,
         cpu_system_s=used.ru_stime - usage.ru_stime,
         memory_bytes=peak_resident_bytes(),

@@ -154,7 +154,7 @@ def _load_differences(one: RunResult, other: RunResult) -> list[str]:
     load, other_load = (Load().settings() | run.load for run in (one, other))
     if load["loop"] != other_load["loop"]:
         return [f"loop: {load['loop']} vs {other_load['loop']}"]
-    fields = ["processes", "request"]
+    fields = ["processes", "request", "pinned"]
     if load["loop"] == "closed" or one.call_shares:
         fields.append("in_flight")
     if load["loop"] == "open":

@@ -32,6 +32,7 @@ from bench.report.main_plot import select_main_plot
 from bench.report.model_error import model_errors
 from bench.report.phases import PHASE_NOTE, PHASE_TITLES, phase_rows
 from bench.report.plot_selection import PlotSpec, file_name, middle_value, palette_of, select_plots
+from bench.report.request_shares import SHARE_NOTE, SHARE_TITLES, share_rows
 from bench.report.style import Palette, render
 from bench.report.target_names import with_display_names
 from bench.report.templating import environment
@@ -88,6 +89,8 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
             standing_note=STANDING_NOTE,
             phase_titles=PHASE_TITLES,
             phase_note=PHASE_NOTE,
+            share_titles=SHARE_TITLES,
+            share_note=SHARE_NOTE,
             verdict_text=verdict_text,
         )
     )
@@ -109,6 +112,7 @@ def _section(
         "ratios": view.compared_by if len(view.labels) > 1 else [],
         "impacts": [row for point in view.points for row in impact_rows(point)],
         "phases": phase_rows(view),
+        "shares": share_rows(view),
         "closed_loop": any(map(is_closed_loop, view.points)),
         "rows": [point for value in view.values for label in view.labels if (point := view.at(label, value))],
         "columns": column_titles(view),

@@ -17,6 +17,9 @@ def describe_method_changes(one: RunResult, other: RunResult) -> list[str]:
         "a simulated kill in 0.8.0 and earlier had no fast failover": spans_0_8 and _has_simulated_kill(older),
         "netem in 0.8.0 and earlier took a burst for one packet": spans_0_8 and _netem_drops_packets(older, newer),
         "the simulated clients of 0.10.0 and earlier waited 3 s at a silent follower": _failover_differs(one, other),
+        "a load generator of 0.11.0 and earlier used only one of its equally near replicas": _spread_differs(
+            one, other
+        ),
     }
     return [phrase for phrase, applies in changes.items() if applies]
 
@@ -24,6 +27,11 @@ def describe_method_changes(one: RunResult, other: RunResult) -> list[str]:
 def _read_routing_differs(one: RunResult, other: RunResult) -> bool:
     has_reads = any(entry.kind == "update" or entry.kind not in WRITING for entry in one.latencies)
     return has_reads and {one.deployment.reads_rerouted, other.deployment.reads_rerouted} == {None, True}
+
+
+def _spread_differs(one: RunResult, other: RunResult) -> bool:
+    fewer, more = sorted((one.sessions, other.sessions))
+    return fewer == 0 and more > 1
 
 
 def _failover_differs(one: RunResult, other: RunResult) -> bool:

@@ -31,6 +31,7 @@ from bench.report.impacts import impact_rows
 from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
 from bench.report.phases import PHASE_NOTE, PHASE_TITLES, phase_rows
+from bench.report.request_shares import SHARE_NOTE, SHARE_TITLES, share_rows
 from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, deviations_of, experiments_of
 from bench.results import ResultSet, RunResult
@@ -226,6 +227,8 @@ def _print_experiment(view: ExperimentView, out: Console) -> None:
         out.print(text_table(f"{view.title}: standings", STANDING_TITLES, standings, STANDING_NOTE))
     if phases := phase_rows(view):
         out.print(text_table(f"{view.title}: phases", PHASE_TITLES, phases, PHASE_NOTE))
+    if shares := share_rows(view):
+        out.print(text_table(f"{view.title}: requests", SHARE_TITLES, shares, SHARE_NOTE))
     for rows in filter(None, (region_rows(view), call_rows(view))):
         out.print(latency_table(view, rows))
     if any(run.load.get("request") for run in runs):

@@ -119,6 +119,8 @@ class Ceiling(msgspec.Struct, frozen=True, kw_only=True):
     """Size of the written values."""
     responder: str = "instant"
     """``instant`` for the stub server, or ``null`` for the full system with one unreplicated node."""
+    sessions: int = 1
+    """The sessions that each generator used in turn."""
 
 
 # ------------------------------------------------------------------------------------------------------------ a run
@@ -388,6 +390,8 @@ class Resources(msgspec.Struct, kw_only=True):
     network_received_bytes: int = 0
     messages_sent: int | None = None
     """Messages to other replicas; None if the system does not count them."""
+    requests: int | None = None
+    """Operations that it served for clients; None if they were not counted, as up to 0.11.0."""
 
 
 class Stage(msgspec.Struct, kw_only=True):
@@ -586,6 +590,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     """True if the workload is a trace that lacks calls, or may lack some. The ``notes`` say why."""
     phases: list[Phase] = []
     """The figures before, during and after each fault; empty without faults, and in runs of 0.11.0 and earlier."""
+    sessions: int = 0
+    """The most replicas over which one generator spread its load; 0 in runs of 0.11.0 and earlier, which used one."""
 
     @property
     def recovery_ms(self) -> float | None:

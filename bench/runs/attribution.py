@@ -47,6 +47,8 @@ PROTOCOL_METRIC_PREFIX: Final = "synod_protocol_"
 GAUGES: Final = ("queued", "in_flight")
 """Metrics with that prefix that are not counters."""
 
+REQUEST_COUNTERS: Final = ("synod_operations_proposed_total", "synod_reads_served_total")
+
 Buckets = dict[float, float]
 """Cumulative counts by upper bound in seconds."""
 
@@ -68,6 +70,7 @@ class Reading(msgspec.Struct, kw_only=True):
     memory_bytes: int = 0
     disk_written_bytes: int = 0
     disk_read_bytes: int = 0
+    requests: int = 0
 
 
 class Observer:
@@ -136,6 +139,7 @@ def read(entry: ReplicaLayout) -> Reading | None:
                 reading.buckets.setdefault(name, {})[float(sample.labels["le"])] = sample.value
             elif not sample.labels:
                 reading.values[sample.name] = sample.value
+    reading.requests = int(sum(reading.values.get(name, 0) for name in REQUEST_COUNTERS))
     reading.cpu_user_s = reading.values.get("synod_processor_seconds_total", 0.0)
     reading.memory_bytes = int(reading.values.get("synod_resident_bytes", 0))
     reading.disk_written_bytes = int(reading.values.get("synod_log_written_bytes_total", 0))
@@ -147,10 +151,16 @@ def read(entry: ReplicaLayout) -> Reading | None:
 def read_etcd(entry: ReplicaLayout) -> Reading | None:
     """Like `read`, for an etcd member, which reports no stages."""
     try:
-        families = text_string_to_metric_families(etcd.metrics(entry.client))
+        families = list(text_string_to_metric_families(etcd.metrics(entry.client)))
     except admin.AdminError:
         return None
     values = {sample.name: sample.value for family in families for sample in family.samples if not sample.labels}
+    requests = sum(
+        sample.value
+        for family in families
+        for sample in family.samples
+        if sample.name == "grpc_server_started_total" and sample.labels.get("grpc_service") == "etcdserverpb.KV"
+    )
     leads = bool(values.get("etcd_server_is_leader"))
     reading = Reading(
         replica=entry.replica,
@@ -158,6 +168,7 @@ def read_etcd(entry: ReplicaLayout) -> Reading | None:
         region=entry.region,
         role="leader" if leads else "follower",
         leads=leads,
+        requests=int(requests),
         cpu_user_s=values.get("process_cpu_seconds_total", 0.0),
         memory_bytes=int(values.get("process_resident_memory_bytes", 0)),
     )
@@ -210,6 +221,7 @@ def resources_between(before: Reading, now: Reading) -> Resources:
         cpu_user_s=now.cpu_user_s - before.cpu_user_s,
         cpu_system_s=now.cpu_system_s - before.cpu_system_s,
         memory_bytes=now.memory_bytes,
+        requests=now.requests - before.requests,
         disk_written_bytes=now.disk_written_bytes - before.disk_written_bytes,
         disk_read_bytes=now.disk_read_bytes - before.disk_read_bytes,
         network_sent_bytes=delta("synod_peer_sent_bytes_total"),

@@ -12,6 +12,7 @@ from bench import results
 from bench.load.measurements import merge
 from bench.results import Ceiling, Manifest, RunResult
 from bench.runs.planning import Plan
+from bench.runs.routes import Route, planned_spread
 from bench.runs.single_run import generate
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import find_target
@@ -58,8 +59,10 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
     probe = msgspec.structs.replace(plan, load=load, workload=parse_workload(table))
     try:
         await run_to_completion(target.start, directory)
+        url = target.url("")
+        route = Route(url, (url,) * _count_sessions(plan), "all")
         async with AsyncExitStack() as stack:
-            result, window = await generate(stack, probe, target, None)
+            result, window = await generate(stack, probe, target, None, routes=[route] * plan.clients)
         summary, _, _ = merge([("", each.measured) for each in result], window, open_loop=False)
     finally:
         await run_to_completion(target.stop)
@@ -70,7 +73,14 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
         value_bytes=value_bytes,
         throughput=summary.throughput,
         p50_ms=summary.p50_ms,
+        sessions=_count_sessions(plan),
     )
+
+
+def _count_sessions(plan: Plan) -> int:
+    """Return the sessions of a generator without a topology. With more of them, its batches are smaller."""
+    is_spread = planned_spread(plan, find_target(plan.entry.target)(plan.entry, plan.shape), "")
+    return plan.shape.replicas if is_spread and not plan.load.pinned else 1
 
 
 def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
@@ -108,15 +118,16 @@ def record_null_baseline(directory: Path, manifest: Manifest) -> None:
     ]
 
 
-_CeilingKey: TypeAlias = tuple[str, int, int, int]
+_CeilingKey: TypeAlias = tuple[str, int, int, int, int]
 
 
 def _ceiling_key(ceiling: Ceiling) -> _CeilingKey:
-    return ceiling.rpc, ceiling.in_flight, ceiling.processes, ceiling.value_bytes
+    return ceiling.rpc, ceiling.in_flight, ceiling.processes, ceiling.value_bytes, ceiling.sessions
 
 
 def _plan_key(plan: Plan) -> _CeilingKey:
-    return find_target(plan.entry.target).rpc, plan.load.in_flight, plan.load.processes, plan.workload.value.bytes
+    rpc = find_target(plan.entry.target).rpc
+    return rpc, plan.load.in_flight, plan.load.processes, plan.workload.value.bytes, _count_sessions(plan)
 
 
 def _baseline_key(run: RunResult) -> tuple[str, results.Scalar, str, str]:

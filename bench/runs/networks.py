@@ -83,36 +83,41 @@ class Shaper:
         counters = await asyncio.to_thread(self._cluster.relay_counters)
         self.relay_lag = "" if counters is None else counters.describe_lag(self._counters_before)
 
-    def endpoints(self, region: str, client: int = 0) -> str:
-        """Return the URL for a Synod client in ``region``, nearest replica first.
+    def nearest_replicas(self, region: str) -> list[int]:
+        """Return the replicas than which none is nearer to ``region``. Without a topology, all other regions tie."""
+        replicas = self._cluster.layout.replicas
+        least = min(self._distance(region, each) for each in replicas)
+        return [each.replica for each in replicas if self._distance(region, each) == least]
 
-        Without regions each ``client`` starts at another replica, to spread the load of multi-leader protocols.
-        """
+    def _distance(self, region: str, replica: ReplicaLayout) -> float:
+        if self._topology is not None:
+            return self._topology.round_trip(region, replica.region)
+        return bool(region) and replica.region != region
+
+    def endpoints(self, region: str, client: int = 0, *, home: int = 0) -> str:
+        """Return the URL for a Synod client in ``region``, nearest replica first. It keeps a client at its ``home``."""
         layout, topology = self._cluster.layout, self._topology
-        place, replicas = layout.place(region, client), layout.replicas
-        if topology is not None:
-            replicas = sorted(replicas, key=lambda each: topology.round_trip(region, each.region))
-        elif region:
-            replicas = sorted(replicas, key=lambda each: each.region != region)
-        else:
-            replicas = replicas[client % len(replicas) :] + replicas[: client % len(replicas)]
+        place = layout.place(region, client)
+        replicas = sorted(layout.replicas, key=lambda each: (self._distance(region, each), each.replica < home))
         places = {replica.client: replica.region for replica in replicas}
         reached = {each.client: each.client_from(place) for each in replicas if each.client_from(place) != each.client}
         # netem and the relay only delay the traffic of clients inside the replicas' network.
         by_library = topology is not None and topology.shaped and layout.shaped_by != "none"
         if place is not None and layout.shapes_packets:
             by_library = False
-        if not by_library and not reached:
+        if not (by_library or reached or home):
             return ",".join(places)
-        return shaped_url(places, region=region, topology=self._path() if by_library else "", reached=reached)
+        return shaped_url(
+            places, region=region, topology=self._path() if by_library else "", reached=reached, home=bool(home)
+        )
 
-    def etcd_endpoints(self, region: str, client: int, leader: int | None) -> str:
-        """Return the addresses for a client of etcd's API in ``region``, the leader's first. Raises `ClusterError`."""
+    def etcd_endpoints(self, region: str, client: int, first: int | None) -> str:
+        """Return the addresses for a client of etcd's API in ``region``, from ``first`` on. Raises `ClusterError`."""
         layout = self._cluster.layout
         place = layout.place(region, client)
         if place is None and layout.shaped_by in {"netem", "relay", "transport"}:
             raise ClusterError("clients of etcd's API get a topology's delays only inside the replicas' network")
-        replicas = sorted(layout.replicas, key=lambda each: each.replica != leader)
+        replicas = sorted(layout.replicas, key=lambda each: each.replica != first)
         return ",".join(each.client_from(place) for each in replicas)
 
     def _placed(self, region: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
@@ -26,6 +27,7 @@ from bench.runs.hosts import clock_records
 from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import MachineMeter, Meter
+from bench.runs.routes import Route, plan_routes
 from bench.runs.status_polling import create_poller
 from bench.runs.verification import has_canaries, verify, whole_max
 from bench.suites.faults import RECONFIGURATIONS, parse_faults
@@ -157,11 +159,12 @@ async def generate(
     *,
     timeline: Timeline | None = None,
     probe: Probe | None = None,
+    routes: Sequence[Route] = (),
 ) -> tuple[list[GeneratorResult], Window]:
     """Run the plan's load with the faults of ``timeline``, while ``probe`` samples resource usage."""
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
-    urls = await asyncio.to_thread(_urls, target, shaper, regions)
-    specs = [_spec(plan, target, urls[client], region, client) for client, region in enumerate(regions)]
+    routes = routes or await asyncio.to_thread(plan_routes, plan, target, shaper)
+    specs = [_spec(plan, target, routes[client], region, client) for client, region in enumerate(regions)]
     if target.simulated:
         outputs, window = await asyncio.to_thread(target.generate, specs)
         if probe is not None:
@@ -219,24 +222,16 @@ def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool
     )
 
 
-def _urls(target: Target, shaper: Shaper | None, regions: list[str]) -> list[str]:
-    """Return the URL of each generator, given the region of each."""
-    if shaper is None or target.cluster is None:
-        return [target.url(region) for region in regions]
-    if target.rpc == "etcd":
-        leader = target.cluster.leader()
-        return [shaper.etcd_endpoints(region, client, leader) for client, region in enumerate(regions)]
-    return [shaper.endpoints(region, client) for client, region in enumerate(regions)]
-
-
-def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> GeneratorSpec:
+def _spec(plan: Plan, target: Target, route: Route, region: str, client: int) -> GeneratorSpec:
     fraction = plan.experiment.history.fraction
     if plan.workload.preload:  # the preload of the sampled keys is recorded too, and must fit
         fraction = min(fraction, plan.experiment.history.operations_max / plan.workload.keys)
     recovered_s = [fault.at_s + fault.for_s + RECOVERY_S for fault in parse_faults(plan.experiment.faults)]
     return GeneratorSpec(
         rpc=target.rpc,
-        url=url,
+        url=route.url,
+        nearest_urls=route.nearest_urls,
+        spread=route.spread,
         workload=plan.workload,
         load=plan.load,
         seed=plan.seed,
@@ -274,6 +269,7 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
     parts = [(region, each.measured) for region, each in zip(regions, outputs, strict=True)]
     run.client_shares = {region: share for region, share in plan.client_shares.items() if region}
+    run.sessions = max(each.sessions for each in outputs)
     run.call_shares = plan.workload.shares if plan.workload.calls else {}
     run.summary, run.series, run.latencies = merge(
         parts, window, open_loop=open_loop, client_shares=run.client_shares, call_shares=run.call_shares

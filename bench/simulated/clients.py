@@ -8,6 +8,7 @@ Operations have no timeout.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from bench.load.driver import intended_times
 from bench.load.generator import GeneratorSpec
 from bench.load.history import Recorder
 from bench.load.measurements import BACKLOG_S, LatencyCollector
+from bench.load.spreading import Rotation
 from bench.simulated.costs import Costs
 from bench.simulated.replica import size_of
 from bench.simulated.routing import FollowerChoice, FollowerRead
@@ -77,6 +79,8 @@ class SimulatedClient:
         self.world = world
         self.endpoint = -1 - number
         self.busy_s = 0.0
+        self.answered_by: Counter[int] = Counter()
+        """The operations that each replica has answered."""
         self.session = 0
         self.resends_writes = False
         self.avoided: list[int] = []
@@ -224,8 +228,11 @@ class SimulatedClient:
 
     # -------------------------------------------------------------------------------------------------------- receiving
 
-    def receive(self, _sender: int, _size: int, parts: list[Any]) -> None:
+    def receive(self, sender: int, _size: int, parts: list[Any]) -> None:
         """Handle a frame from a replica."""
+        for part in parts:
+            if isinstance(part, frames.Results | frames.ReadResults):
+                self.answered_by[sender] += part.count if isinstance(part, frames.Results) else 1
         self.world.at(self._spend(self._costs.client_frame_s), self._handle_replies, parts)
 
     def _handle_replies(self, parts: list[Any]) -> None:
@@ -316,14 +323,14 @@ class SimulatedLoad:
 
     def __init__(
         self,
-        client: SimulatedClient,
+        rotation: Rotation[SimulatedClient],
         spec: GeneratorSpec,
         stream: OperationStream,
         collector: LatencyCollector,
         recorder: Recorder,
     ) -> None:
-        self._client = client
-        self._world = client.world
+        self._choose = rotation.choose
+        self._world = rotation.sessions[0].world
         self._spec = spec
         self._stream = stream
         self._operations = iter(stream)
@@ -379,7 +386,7 @@ class SimulatedLoad:
             else:
                 self._complete(planned, started, intended, outcome, answer)
 
-        self._client.issue(planned.operation, done)
+        self._choose(planned.operation).issue(planned.operation, done)
 
     def _write_back(self, planned: PlannedOperation, started: float, intended: float | None) -> None:
         """Issue the write of an update."""
@@ -393,7 +400,7 @@ class SimulatedLoad:
                 )
             self._complete(planned, started, intended, outcome, answer)
 
-        self._client.issue(planned.after, done)
+        self._choose(planned.after).issue(planned.after, done)
 
     def _complete(
         self, planned: PlannedOperation, started: float, intended: float | None, outcome: str, answer: Any

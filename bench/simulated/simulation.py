@@ -16,6 +16,7 @@ from bench.load.driver import PRELOAD_IN_FLIGHT
 from bench.load.generator import GeneratorResult, GeneratorSpec, trace_shares, window_of
 from bench.load.history import FinalRead, Recorder
 from bench.load.measurements import LatencyCollector, Window
+from bench.load.spreading import Rotation, homes_of, spread_of
 from bench.results import FaultEvent, Link, Network, Resources
 from bench.results.recovery import CommitLog
 from bench.shaping import UNSHAPED
@@ -100,6 +101,8 @@ class Simulation:
         self._links = Links(seed, self._link)
         self._regions: dict[int, str] = {}
         self._clients: dict[int, SimulatedClient] = {}
+        self._homes: dict[int, int] = {}
+        """The replica that a client prefers to the equally near ones."""
         self._interrupted = False
         self._watchdogs: dict[int, DiskWatchdog] = {}
         self._refused: set[tuple[int, int]] = set()
@@ -225,8 +228,9 @@ class Simulation:
         )
 
     def _distance(self, endpoint: int, replica: int) -> tuple[float, int]:
-        """Return a client's round trip to a replica, and a tie-breaker that spreads clients over equally near ones."""
-        return self._links.round_trip_s(endpoint, replica), (replica + endpoint) % len(self.replicas)
+        """Return a client's round trip to a replica, and a tie-breaker that counts from the client's home."""
+        home = self._homes.get(endpoint, -endpoint)
+        return self._links.round_trip_s(endpoint, replica), (replica - home) % len(self.replicas)
 
     def _follower_choice(self, endpoint: int, capabilities: Capabilities) -> FollowerChoice | None:
         if not capabilities.follower_reads or self.shape.consistency not in {"linearizable", "read-index"}:
@@ -263,23 +267,24 @@ class Simulation:
         """Execute one run. Return each generator's results and the run's window. Raises `SimulationLimit`."""
         world = self.world
         world.events = 0
-        clients = [self._client(spec) for spec in specs]
+        rotations = [self._rotation(spec) for spec in specs]
+        clients = [client for rotation in rotations for client in rotation.sessions]
         canary_clients = [[self._client(spec) for _ in range(CANARIES * spec.canaries)] for spec in specs]
         self._open_sessions([*clients, *chain(*canary_clients)])
         streams = [spec.operations(share) for spec, share in zip(specs, trace_shares(specs), strict=True)]
         loaded = [Recorder(stream, sys.maxsize) for stream in streams]
-        for spec, client, stream, recorder in zip(specs, clients, streams, loaded, strict=True):
+        for spec, rotation, stream, recorder in zip(specs, rotations, streams, loaded, strict=True):
             if spec.preload:
-                self._preload(client, stream, recorder, spec.preload)
+                self._preload(rotation, stream, recorder, spec.preload)
         window = window_of(specs[0].load, world.now + QUIET_S)
         collectors = [
             LatencyCollector(window, spec.load.window_s, open_loop=spec.load.loop == "open") for spec in specs
         ]
         recorders = [spec.recorder(stream, window.start) for stream, spec in zip(streams, specs, strict=True)]
         loads = [
-            SimulatedLoad(client, spec, stream, collector, recorder)
-            for client, spec, stream, collector, recorder in zip(
-                clients, specs, streams, collectors, recorders, strict=True
+            SimulatedLoad(rotation, spec, stream, collector, recorder)
+            for rotation, spec, stream, collector, recorder in zip(
+                rotations, specs, streams, collectors, recorders, strict=True
             )
         ]
         for load in loads:
@@ -293,12 +298,14 @@ class Simulation:
         counted = self._counted()
         self.led_by = [self.leader_region]
         start = {r: (m.busy_s, m.sent_bytes, m.received_bytes, m.sent_messages) for r, m in self.replicas.items()}
-        clients_begun = [client.busy_s for client in clients]
+        clients_begun = [_busy_s(rotation) for rotation in rotations]
+        for client in clients:
+            client.answered_by.clear()
         self._advance(window.measured_to)
-        self._account(start)
+        self._account(start, sum((client.answered_by for client in clients), Counter[int]()))
         self.led_by.append(self.leader_region)
         self.counters = {name: count - counted.get(name, 0) for name, count in self._counted().items()}
-        used = [client.busy_s - begin for client, begin in zip(clients, clients_begun, strict=True)]
+        used = [_busy_s(rotation) - begin for rotation, begin in zip(rotations, clients_begun, strict=True)]
         self._advance(window.end)
         self._until(lambda: not any(load.outstanding for load in loads), "everything was answered")
         self._until(lambda: all(each.is_finished for each in chain(*canaries)), "the canaries were answered")
@@ -312,9 +319,10 @@ class Simulation:
                 cpu_system_s=0.0,
                 memory_bytes=0,
                 canaries=recording_of(each.canary for each in own),
+                sessions=rotation.replicas,
             )
-            for collector, recorder, load, seconds, own in zip(
-                collectors, recorders, loaded, used, canaries, strict=True
+            for collector, recorder, load, seconds, own, rotation in zip(
+                collectors, recorders, loaded, used, canaries, rotations, strict=True
             )
         ]
         return results, window
@@ -402,8 +410,25 @@ class Simulation:
         for client in self._clients.values():
             self.world.after(self._link(replica, client.endpoint).delay_ms / 1000, notify, client)
 
-    def _client(self, spec: GeneratorSpec) -> SimulatedClient:
+    def _rotation(self, spec: GeneratorSpec) -> Rotation[SimulatedClient]:
+        """Create the sessions of a generator. Each has its own CPU, so that the number of generators limits nothing."""
+        capabilities = self.spec.offers(parse_options(self.spec, self.shape.options))
+        region = spec.region or self._regions[1]
+        is_remote = bool(region) and region != self.leader_region
+        spread = spread_of(capabilities, self.shape.consistency, spec.workload, is_remote=is_remote)
+        if not spread or (spread == "reads" and self.shape.simulated.get(LEADER_READS)):
+            return Rotation([self._client(spec)])
+        topology = self.topology
+        trips = {each: topology.round_trip(region, self._regions[each]) if topology else 0.0 for each in self.replicas}
+        nearest = [replica for replica in trips if trips[replica] == min(trips.values())]
+        homes = homes_of(nearest, spec.client % spec.load.processes, pinned=spec.load.pinned)
+        sessions = [self._client(spec, home) for home in homes]
+        return Rotation(sessions, self._client(spec) if spread == "reads" and len(homes) > 1 else None)
+
+    def _client(self, spec: GeneratorSpec, home: int = 0) -> SimulatedClient:
         endpoint = -1 - len(self._clients)
+        if home:
+            self._homes[endpoint] = home
         return self._new_client(spec.region or self._regions[1], lambda hint: self._route(endpoint, hint))
 
     def _new_client(self, region: str, route: Callable[[int], int]) -> SimulatedClient:
@@ -432,7 +457,7 @@ class Simulation:
         return client
 
     def _preload(
-        self, client: SimulatedClient, stream: OperationStream, recorder: Recorder, regions: Sequence[int]
+        self, rotation: Rotation[SimulatedClient], stream: OperationStream, recorder: Recorder, regions: Sequence[int]
     ) -> None:
         keys = iter(stream.loads(regions))
         outstanding = 0
@@ -454,7 +479,7 @@ class Simulation:
                     recorder.add(put, started, self.world.now, outcome=outcome, answer=answer, intended=None)
                 issue_next()
 
-            client.issue(put, done)
+            rotation.choose(put).issue(put, done)
 
         for _ in range(PRELOAD_IN_FLIGHT):
             issue_next()
@@ -467,7 +492,7 @@ class Simulation:
                 raise SimulationLimit(f"timed out after {DRAIN_S_MAX:g} s of virtual time, waiting until {what}")
             self._advance(self.world.now + SLICE_S)
 
-    def _account(self, start: Mapping[int, tuple[float, int, int, int]]) -> None:
+    def _account(self, start: Mapping[int, tuple[float, int, int, int]], requests: Counter[int]) -> None:
         self.resources = [
             Resources(
                 name=f"replica {replica}",
@@ -477,6 +502,7 @@ class Simulation:
                 network_sent_bytes=server.sent_bytes - start[replica][1],
                 network_received_bytes=server.received_bytes - start[replica][2],
                 messages_sent=server.sent_messages - start[replica][3],
+                requests=requests[replica],
             )
             for replica, server in self.replicas.items()
         ]
@@ -549,6 +575,10 @@ class Simulation:
             self._until(lambda results=results: len(results) == len(keys), "every key was read")
             result[replica] = _items(keys, [results[key] for key in keys])
         return result
+
+
+def _busy_s(rotation: Rotation[SimulatedClient]) -> float:
+    return sum(client.busy_s for client in rotation.sessions)
 
 
 def _store_result(results: dict[bytes, Any], key: bytes, _outcome: str, answer: Any) -> None:

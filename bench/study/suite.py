@@ -128,7 +128,7 @@ def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) ->
     table: dict[str, Any] = msgspec.to_builtins(figure.experiment)
     table["name"] = experiment_name(figure.name, setting.name)
     table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.description}"
-    table["load"] = {**table["load"], **setting.load}
+    table["load"] = {**table["load"], **setting.load, "pinned": True}  # each of the paper's clients uses one replica
     if setting.load.get("loop") == "closed":  # it replaces the figure's open loop
         table["load"] = {name: value for name, value in table["load"].items() if name not in {"rate", "arrivals"}}
     table["changes"] = {**table.get("changes", {}), **setting.changes}

@@ -135,6 +135,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Relative numbers of clients by region, which need not have a replica; equal by default. They divide the load, and
     weight every overall latency. Excludes ``regions``.
     """
+    pinned: bool = False
+    """Each generator process uses only one of its equally near replicas, instead of all of them in turn."""
     explicit_rate: bool | None = None
     """Whether ``rate`` was given, even at its default value. It is filled in if omitted, and only decides a warning."""
 

@@ -26,6 +26,7 @@ from bench.targets.member_network import MemberNetwork
 from bench.verdicts.linearizability import Revisions
 from bench.workloads.config import Workload
 from deploy import Cluster
+from replica.consensus.interface import Capabilities
 from replica.plugins import entry_points
 
 Digests = tuple[Literal["agree", "differ", "not compared"], str]
@@ -75,6 +76,11 @@ class Target(ABC):
     def emulated_hosts(self) -> Cluster | MemberNetwork | None:
         """The owner of the links between its members, and of the clients' hosts; None if it has no such network."""
         return self.cluster
+
+    @property
+    def capabilities(self) -> Capabilities | None:
+        """What its protocol offers to clients; None if it is not one of Synod's."""
+        return None
 
     @property
     def ordered(self) -> bool:
@@ -128,6 +134,10 @@ class Target(ABC):
     @abstractmethod
     def url(self, region: str) -> str:
         """Return the URL for clients in ``region``."""
+
+    def nearest_urls(self, region: str) -> list[str]:
+        """Return a URL for each member that is an equally good choice for ``region``; none to use only `url`."""
+        return []
 
     @abstractmethod
     def stop(self) -> None:

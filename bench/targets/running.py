@@ -8,7 +8,11 @@ history covers.
 from __future__ import annotations
 
 import asyncio
+import math
+import socket
+import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +23,7 @@ from bench.load import etcd_methods
 from bench.load.clients import Credentials, EtcdClient
 from bench.load.generator import GeneratorSpec
 from bench.results import Deployment, Durability
+from bench.shaping import shaped_url
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError
 from bench.targets.key_space import KeySpace
@@ -26,12 +31,16 @@ from bench.targets.synod import SynodTarget
 from bench.workloads.config import METADATA_KINDS, Workload
 from replica.client import SynodError
 from replica.client.port import PortOptions
+from replica.client.session.nearest import equally_near
 from replica.client.transport.grpc import GrpcPort
+from replica.consensus.interface import Capabilities
 from replica.rpc import RpcError, Status
+from replica.text.addresses import split_address
 from replica.text.plurals import counted
 from replica.wire.etcd import rpc_pb2 as etcd
 
 PROBE_TIMEOUT_S: Final = 5.0
+HANDSHAKES: Final = 5
 
 UNORDERED_KEYS_MAX: Final = 1_000_000
 """Without ranges every key of the workload is deleted singly, whether it was written or not."""
@@ -117,6 +126,17 @@ async def _query_member(address: str, credentials: Credentials) -> tuple[bool, s
         await client.close()
 
 
+def _connect_time_s(address: str) -> float:
+    """Return the shortest of a few TCP handshakes; infinite if there is none."""
+    best_s = math.inf
+    with suppress(OSError, ValueError):
+        for _ in range(HANDSHAKES):
+            began = time.monotonic()
+            with socket.create_connection(split_address(address.removeprefix("synod://")), PROBE_TIMEOUT_S):
+                best_s = min(best_s, time.monotonic() - began)
+    return best_s
+
+
 class RunningTarget(Target):
     """A running Synod cluster, through its own API."""
 
@@ -131,6 +151,10 @@ class RunningTarget(Target):
         if self.rpc == "session":
             self._like = SynodTarget(entry, shape)
             self.revisions, self.linearizable = self._like.revisions, self._like.linearizable
+
+    @property
+    def capabilities(self) -> Capabilities | None:
+        return None if self._like is None else self._like.capabilities
 
     @property
     def space(self) -> KeySpace:
@@ -205,6 +229,14 @@ class RunningTarget(Target):
 
     def url(self, region: str) -> str:
         return self._identity.endpoints
+
+    def nearest_urls(self, region: str) -> list[str]:
+        addresses = self._identity.endpoints.split(",")
+        nearest = equally_near({address: _connect_time_s(address) for address in addresses})
+        orders = [dict.fromkeys([first, *nearest, *addresses], "") for first in nearest]
+        if self.rpc == "etcd":
+            return [",".join(order) for order in orders]
+        return [shaped_url(order, region="", topology="", home=True) for order in orders] if len(addresses) > 1 else []
 
     def stop(self) -> None:
         return

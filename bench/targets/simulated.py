@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -24,7 +24,7 @@ from bench.targets.synod import KEYS_MATCH, NO_KEYS, REGISTERS_COMPARED_MAX, Syn
 from bench.verdicts.agreement import compare, describe_difference
 from bench.workloads.config import Workload
 from deploy.emulation.topology import load_topology
-from replica.consensus.interface import ConfigurationError, parse_options
+from replica.consensus.interface import ConfigurationError
 from replica.simulation.environment.world import RunawayWorld
 from replica.simulation.replay import format_traceback
 from replica.text.plurals import counted
@@ -95,9 +95,7 @@ class SimulatedTarget(SynodTarget):
 
     def _reroutes_reads(self) -> bool:
         """Return `Deployment.reads_rerouted`. In 0.7.0, reads went to the leader unless the protocol had local ones."""
-        shape, capabilities = self.shape, self.spec.capabilities
-        with suppress(ConfigurationError):  # starting the target reports invalid options
-            capabilities = self.spec.offers(parse_options(self.spec, shape.options))
+        shape, capabilities = self.shape, self.capabilities
         if capabilities.routing != "leader" or shape.consistency == "log":
             return False
         if shape.simulated.get(LEADER_READS):

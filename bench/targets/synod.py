@@ -29,7 +29,7 @@ from deploy.administration import admin
 from deploy.drivers.docker import DEFAULT_IMAGE
 from replica import __version__
 from replica.client.port import StreamLost
-from replica.consensus.interface import ConfigurationError, ProtocolSpec, parse_options
+from replica.consensus.interface import Capabilities, ConfigurationError, ProtocolSpec, parse_options
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.simulation.replay import format_traceback
@@ -86,6 +86,12 @@ class SynodTarget(Target):
         self.replicas = 1 if self.spec.name == "null" else shape.replicas
         self._sync_mode: str = shape.sync_mode
 
+    @property
+    def capabilities(self) -> Capabilities:
+        with suppress(ConfigurationError):  # `check` reports invalid options
+            return self.spec.offers(parse_options(self.spec, self.shape.options))
+        return self.spec.capabilities
+
     def describe(self) -> Deployment:
         shape = self.shape
         return Deployment(
@@ -119,9 +125,7 @@ class SynodTarget(Target):
 
     def _workload_refusal(self, workload: Workload) -> str:
         """Return which operation or read mode the protocol lacks, or ""."""
-        capabilities = offered = self.spec.capabilities
-        with suppress(ConfigurationError):  # `check` reports invalid options
-            offered = self.spec.offers(parse_options(self.spec, self.shape.options))
+        capabilities, offered = self.spec.capabilities, self.capabilities
         name = self.spec.name
         if workload.calls and not (capabilities.total_order and capabilities.transactions):
             return f"{name} has no total order over all keys, which the metadata store needs"

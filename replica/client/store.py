@@ -877,6 +877,7 @@ class AsyncStore:
             stall_s=options.stall_s,
             follow_leader=follow_leader,
             view=self._view,
+            draws=True,
         )
 
     def _stale_reader(self) -> Connection:

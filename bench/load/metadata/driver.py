@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from itertools import cycle
 from random import Random
 from typing import Final
 
@@ -43,8 +44,8 @@ class MetadataDriver:
         self._lock = threading.Lock()
         """Guards the collector and the arrivals."""
 
-    def prepare(self, names: list[str], *, seed: int, preload: bool) -> None:
-        """Start the console, write the catalog or wait for it, and connect a user for each name."""
+    def prepare(self, names: list[str], *, seed: int, preload: bool, urls: Sequence[str] = ()) -> None:
+        """Start the console, write the catalog or wait for it, and connect the named users to ``urls`` in turn."""
         site, tracking = self._site, self._workload.tracking
         if needs_console(self._workload.shares):
             self._console = ConsoleProcess(site)
@@ -57,10 +58,15 @@ class MetadataDriver:
             catalog = read_catalog(metadata, tracking, self.stop)
         if self._console is not None:
             site = replace(site, console_port=self._console.wait_for_port())
-        for name in names:
+        for name, url in zip(names, cycle(urls or [site.url])):
             random = Random(f"{seed}/{name}")
             state = UserState(
-                name=name, site=site, tracking=tracking, catalog=catalog, random=random, aliases=self.aliases
+                name=name,
+                site=replace(site, url=url),
+                tracking=tracking,
+                catalog=catalog,
+                random=random,
+                aliases=self.aliases,
             )
             self.users.append(User(state))
         self._for_all_users(lambda user: user.warm_up(self._workload.shares), WARM_UP_THREADS)

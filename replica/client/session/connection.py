@@ -32,7 +32,14 @@ from replica.client.transport.connector import Connector
 from replica.client.transport.discovery import ClusterView
 from replica.client.transport.failover import LeaderProbe
 from replica.client.transport.idle_backoff import IdleBackoff
-from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost, is_starting
+from replica.client.transport.interface import (
+    CallbackStream,
+    ClientStream,
+    Port,
+    StreamLost,
+    is_starting,
+    prefers_first,
+)
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.kv.operations import Failed, GrantLease, KeepAlive
 from replica.wire.typed import ClientFrame, ServerFrame, StatusReply
@@ -114,6 +121,7 @@ class Connection:
         follow_leader: prefer the leader, as writes and linearizable reads must; otherwise use any replica.
         view: cluster identity and endpoints, shared with the client's other connections.
         pinned: open a single stream for reads, to this endpoint. When it ends, they fail with `Unavailable`.
+        draws: use a random one of the equally near replicas, if any of them takes writes.
     """
 
     def __init__(
@@ -127,6 +135,7 @@ class Connection:
         follow_leader: bool = True,
         view: ClusterView | None = None,
         pinned: str = "",
+        draws: bool = False,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
@@ -178,7 +187,9 @@ class Connection:
         """The engine's response count when the stream opened; None once the stream has delivered a response."""
         self._closing = False
         self._endpoint = ""
-        self._nearest = NearestReplica(port, self._status_of, self._switch_to_nearer, stall_s)
+        self._nearest = NearestReplica(
+            port, self._status_of, self._switch_to_nearer, stall_s, randomness if draws else None
+        )
         self._measuring: asyncio.Task[None] | None = None
         self._probing: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
@@ -554,10 +565,16 @@ class Connection:
         self._after_engine()
 
     async def _seek_nearest(self) -> None:
-        if self.engine.seeks_nearest:
-            await self._nearest.seek_by_round_trip(self._endpoint, self._connector.discovery.known)
-        else:
-            await self._nearest.seek_by_location(self.engine.nearer_endpoints)
+        engine, current = self.engine, self._endpoint
+        if prefers_first(self._port):
+            if current != (first := self._port.endpoints[0]):
+                await self._nearest.seek_by_location([*dict.fromkeys([first, *engine.nearer_endpoints])])
+        elif engine.seeks_nearest:
+            await self._nearest.seek_by_round_trip(current, self._connector.discovery.known)
+        elif engine.nearer_endpoints:
+            await self._nearest.seek_by_location(engine.nearer_endpoints)
+        elif self._view.direct:
+            await self._nearest.draw(current, [current, *engine.equally_near_endpoints])
 
     def _switch_to_nearer(self, endpoint: str) -> bool:
         if self._closing or not self.engine.switch_to_nearer(endpoint):
@@ -598,7 +615,7 @@ class Connection:
                 if self._checking is None and self._view.may_be_balanced(self._port.endpoints):
                     self._checking = spawn_background(self._loop, self._check_advertised(), "synod-probe")
             self.pings.restart(supported=frame.welcome.local_reads and len(engine.endpoints) > 1)
-            if (engine.seeks_nearest or engine.nearer_endpoints) and len(engine.endpoints) > 1:
+            if engine.may_use_any_replica and len(engine.endpoints) > 1:
                 self._measuring = spawn_background(self._loop, self._seek_nearest(), "synod-nearest")
         self._after_engine()
         if not self._awake:

@@ -58,7 +58,13 @@ from replica.client.session.frames import Completion, FrameBuilder, Limits, Oper
 from replica.client.session.reads import LOCAL, ReadTracker
 from replica.client.session.rejections import PERMANENT, permanent_error, reason_of
 from replica.client.session.writes import WriteTracker
-from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint, nearer_endpoints
+from replica.client.transport.reconnect import (
+    MISMATCHES,
+    Reconnect,
+    equally_near_endpoints,
+    nearer_endpoint,
+    nearer_endpoints,
+)
 from replica.kv.operations import Failed, Failure
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection, ServerFrame
 
@@ -150,6 +156,8 @@ class SessionEngine(Generic[T]):
         """The replica that last rejected a request for not being the leader."""
         self.nearer_endpoints: list[str] = []
         """The replicas of the client's zone or region that could serve it in place of a more distant one."""
+        self.equally_near_endpoints: list[str] = []
+        """The other replicas of its zone or region that could serve it as well as the connected one."""
 
     # ------------------------------------------------------------------------------------------------- operations
 
@@ -358,8 +366,9 @@ class SessionEngine(Generic[T]):
                 else before.frame_bytes_max,
                 session_window=stated.session_window or before.session_window,
             )
-        any_serves = self._follow_leader and not welcome.leader and self.routing in {"nearest", "owner"}
+        any_serves = self.may_use_any_replica and not welcome.leader
         self.nearer_endpoints = nearer_endpoints(welcome, self._region, self._zone) if any_serves else []
+        self.equally_near_endpoints = equally_near_endpoints(welcome, self._region, self._zone)
         self.attached = True
         if self._follow_leader and welcome.leader:
             # SDPaxos names its sequencer, which takes no commands while another replica holds its log. Any other
@@ -371,9 +380,14 @@ class SessionEngine(Generic[T]):
             self._prefer_nearby(welcome)
 
     @property
+    def may_use_any_replica(self) -> bool:
+        """True if the session writes, and the protocol lets it do so at any replica."""
+        return self._follow_leader and self.routing in {"nearest", "owner"}
+
+    @property
     def seeks_nearest(self) -> bool:
         """True if any replica can serve and the client, having no region, must measure which is nearest."""
-        return self._follow_leader and self.routing in {"nearest", "owner"} and not self._region
+        return self.may_use_any_replica and not self._region
 
     def switch_to_nearer(self, address: str) -> bool:
         """Request a reconnect to a nearer replica. Return False if that is not safe now; try again later.

@@ -3,14 +3,18 @@
 A client with a region knows from a welcome which replicas are nearer, and any other measures round trips once. While a
 replica that may be nearer is out of service, the client polls its status, and returns when it is ready. A client that
 is at its nearest replica sends nothing.
+
+Of several equally near replicas, each session of a store draws one at random. Otherwise all clients that were given the
+same endpoints would use the first, and a protocol with many proposers would have only one.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
+from random import Random
 from typing import Final
 
 from replica.client.transport.interface import Port, StreamLost
@@ -26,6 +30,9 @@ and measured again with the connection's own timeout once it answers.
 NEARER_SHARE: Final = 0.7
 """Switch to another replica if its round trip is at most this fraction of the current one's."""
 
+TIE_S: Final = 0.000_5
+"""Round trips that differ by less are equal, whatever their ratio. On a LAN, one measurement is no more precise."""
+
 SWITCH_RETRY_S: Final = 0.05
 SWITCH_ATTEMPTS_MAX: Final = 200
 """Attempts to switch without losing operations in flight."""
@@ -37,6 +44,18 @@ because a replica may report that it is ready and then fail the client again.
 """
 
 
+def equally_near(round_trips_s: Mapping[str, float]) -> list[str]:
+    """Return the endpoints that responded, and than which no other is clearly nearer."""
+    least_s = min(round_trips_s.values())
+    return [
+        each for each, seconds in round_trips_s.items() if seconds < inf and not _is_nearer(least_s, seconds, TIE_S)
+    ]
+
+
+def _is_nearer(seconds: float, other_s: float, tie_s: float) -> bool:
+    return seconds < min(NEARER_SHARE * other_s, other_s - tie_s)
+
+
 class NearestReplica:
     """The search of one connection. Each stream runs one of the two ``seek`` methods, until it ends."""
 
@@ -46,8 +65,15 @@ class NearestReplica:
         status_of: Callable[[str], Awaitable[StatusReply | None]],
         switch: Callable[[str], bool],
         stall_s: float = MEASURE_TIMEOUT_S,
+        randomness: Random | None = None,
     ) -> None:
-        """``status_of`` returns None for a silent or foreign replica, and ``switch`` False if it is not safe now."""
+        """``status_of`` returns None for a silent or foreign replica, and ``switch`` False if it is not safe now.
+
+        Without ``randomness`` there is no draw, as for a replica's own connection, which must stay with that replica.
+        """
+        self._randomness = randomness
+        """None once the session has drawn."""
+        self._tie_s = 0.0 if randomness is None else TIE_S
         self._loop = asyncio.get_running_loop()
         self._port = port
         self._status_of = status_of
@@ -63,6 +89,18 @@ class NearestReplica:
             if ready := await self._poll(nearer):
                 await self._move(ready[0])
 
+    async def draw(self, current: str, equals: Sequence[str]) -> None:
+        """Move to a random one of ``equals`` that is ready, or stay if that is ``current``. A session draws once."""
+        if self._randomness is None:
+            return
+        for chosen in self._randomness.sample(equals, len(equals)):
+            status = None if chosen == current else await self._status_of(chosen)
+            if chosen == current or (status is not None and status.ready):
+                self._randomness = None
+                if chosen != current:
+                    await self._move(chosen)
+                return
+
     async def seek_by_round_trip(self, current: str, endpoints: Sequence[str]) -> None:
         """Move from ``current`` to a clearly nearer endpoint. Return once all are known not to be."""
         others = [each for each in endpoints if each != current]
@@ -74,7 +112,7 @@ class NearestReplica:
 
     def _may_be_nearer(self, endpoint: str, current: str) -> bool:
         seconds = self._round_trips_s.get(endpoint, inf)
-        return seconds == inf or seconds < NEARER_SHARE * self._round_trips_s.get(current, inf)
+        return seconds == inf or _is_nearer(seconds, self._round_trips_s.get(current, inf), self._tie_s)
 
     async def _poll(self, endpoints: Sequence[str]) -> list[str]:
         """Wait for the next poll, and return the endpoints whose replicas are ready."""
@@ -92,7 +130,9 @@ class NearestReplica:
         seconds.update(zip(endpoints, measured, strict=True))
         logger.debug("round trips: %s", seconds)
         nearest = min(endpoints, key=seconds.__getitem__)
-        if seconds[nearest] < NEARER_SHARE * seconds[current]:
+        if self._randomness is not None:
+            await self.draw(current, equally_near({each: seconds[each] for each in endpoints}))
+        elif _is_nearer(seconds[nearest], seconds[current], self._tie_s):
             await self._move(nearest)
 
     async def _move(self, endpoint: str) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from replica.client.errors import NotCommitted, WrongCluster
 from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
-from replica.client.transport.interface import ClientStream, Port
+from replica.client.transport.interface import ClientStream, Port, prefers_first
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.wire.typed import Hello
 
@@ -27,7 +27,7 @@ class Connector:
         """The endpoints at which the last connection failed or stayed silent."""
         self._timeout_s = timeout_s
         endpoints, randomness = list(port.endpoints), random.Random()
-        if not follow_leader:
+        if not (follow_leader or prefers_first(port)):
             randomness.shuffle(endpoints)
         self.discovery = Discovery(endpoints, randomness, view)
         self.mismatches = MismatchTracker()

@@ -106,6 +106,11 @@ class Port(Protocol):
         """Close what `attach` and `status` opened, and stop what this port started."""
 
 
+def prefers_first(port: Port) -> bool:
+    """Return True if the port wants its client at its first endpoint whenever that replica can serve it."""
+    return bool(getattr(port, "prefers_first", False))
+
+
 def is_starting(port: Port | None) -> bool:
     """Return True if the port is waiting for a replica that it runs on demand."""
     return getattr(port, "starting", False)

@@ -12,6 +12,9 @@ from replica.client.errors import NotCommitted, PermissionDenied, Unauthenticate
 from replica.client.transport.interface import StreamLost
 from replica.wire.typed import Code, Endpoint, ServerFrame
 
+_ELSEWHERE: Final = 2
+"""The distance of another region. The client's zone has 0, and the rest of its region 1."""
+
 
 class Reconnect(msgspec.Struct, frozen=True):
     """A request to close the stream and open another, at ``hint`` if given, else at the next endpoint."""
@@ -60,12 +63,24 @@ def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried:
 
 def nearer_endpoints(welcome: ServerFrame.Welcome, region: str, zone: str) -> list[str]:
     """Return the endpoints that are nearer than the connected replica, the nearest first."""
+    here, others = _distances(welcome, region, zone)
+    return [address for distance, address in others if distance < here]
+
+
+def equally_near_endpoints(welcome: ServerFrame.Welcome, region: str, zone: str) -> list[str]:
+    """Return the other endpoints that are as near as the connected replica. Distances between regions are unknown."""
+    here, others = _distances(welcome, region, zone)
+    return [address for distance, address in others if distance == here < _ELSEWHERE]
+
+
+def _distances(welcome: ServerFrame.Welcome, region: str, zone: str) -> tuple[int, list[tuple[int, str]]]:
+    """Return the distance of the connected replica, and that of each other with its address, the nearest first."""
 
     def distance(endpoint: Endpoint) -> int:
         if zone and (endpoint.region, endpoint.zone) == (region, zone):
             return 0
-        return 1 if region and endpoint.region == region else 2
+        return 1 if region and endpoint.region == region else _ELSEWHERE
 
-    here = min((distance(each) for each in welcome.endpoints if each.replica == welcome.replica), default=2)
-    nearer = [(distance(each), each.address) for each in welcome.endpoints if each.address and distance(each) < here]
-    return [address for _, address in sorted(nearer)]
+    here = min((distance(each) for each in welcome.endpoints if each.replica == welcome.replica), default=_ELSEWHERE)
+    others = [each for each in welcome.endpoints if each.address and each.replica != welcome.replica]
+    return here, sorted((distance(each), each.address) for each in others)

@@ -1,0 +1,41 @@
+"""One generator spreads its load over real replicas, by their own counters."""
+
+import shutil
+
+import pytest
+
+from bench.report.request_shares import request_shares
+from bench.report.views import experiments_of
+from bench.results import read_results
+from tests.integration.bench.runs_support import synod_bench
+
+pytestmark = pytest.mark.heavy
+
+NEEDS_ETCD = pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")
+
+
+@pytest.mark.parametrize(
+    ("options", "shares"),
+    [
+        ("--protocol mencius", [1 / 3] * 3),
+        *(
+            pytest.param(options, shares, marks=pytest.mark.slow)
+            for options, shares in [
+                ("--protocol epaxos --replicas 5", [0.2] * 5),
+                ("--protocol n2paxos", [1 / 3] * 3),
+                ("--protocol mencius --pinned", [1, 0, 0]),
+                ("--protocol mencius --replicas 5 --topology wan3 --clients ohio", [0.5, 0, 0, 0.5, 0]),
+                ("--protocol raft --consistency stale --set writes=0", [1 / 3] * 3),
+                ("--target gateway --consistency stale --set writes=0", [1 / 3] * 3),
+            ]
+        ),
+        pytest.param(
+            "--target etcd --consistency stale --set writes=0", [1 / 3] * 3, marks=[NEEDS_ETCD, pytest.mark.slow]
+        ),
+    ],
+)
+def test_equally_near_replicas_get_equal_shares(tmp_path, options, shares):
+    words = f"run --rate 200 --seconds 2 --warm-up 0.5 --set keys=20 --no-ceilings --no-report {options}".split()
+    output = synod_bench(*words, "--into", str(tmp_path)).output
+    [view] = experiments_of(read_results(tmp_path))
+    assert list(request_shares(view.points[0]).values()) == pytest.approx(shares, rel=0.1, abs=0.01), output
