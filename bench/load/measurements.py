@@ -11,9 +11,10 @@ them by their end would leave out the slowest. Throughput and pauses count opera
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
-from math import inf
+from math import inf, isclose
 from struct import Struct
 from typing import Any, Final
 
@@ -82,9 +83,6 @@ class Measurements(msgspec.Struct, kw_only=True):
     uncertain: int = 0
     total: int = 0
     """Completed in the whole run."""
-    gap_s: float = 0.0
-    gap_open: bool = False
-    """The longest gap was still open at the end of the measurement interval."""
     errors: dict[str, int] = {}
     error_reasons: dict[str, list[str]] = {}
     offered: int = 0
@@ -127,7 +125,7 @@ class LatencyCollector:
         self._intended = array("d")
         self._windows = [results.new_histogram() for _ in range(self._count)]
         self._completed = np.zeros(self._count, dtype=np.int64)
-        self._ticks = np.zeros((3, window.count_intervals(TICK_S) + 1))
+        self._ticks = np.zeros((4, window.count_intervals(TICK_S) + 1))
         self._failed: list[float] = []
         self._unknown: list[float] = []
         self._histograms: dict[str, dict[str, Any]] = {}
@@ -137,7 +135,6 @@ class LatencyCollector:
         self._slowest_ended_s = 0.0
         self._total = 0
         self._last = window.measured_from
-        self._gap = 0.0
         self._waiting_since = window.measured_to
         self._pauses: list[tuple[float, float]] = []
         self._late: list[Reals] = []
@@ -203,7 +200,7 @@ class LatencyCollector:
         self._sampled += int(counts.sum())
         self._waiting_since = float(intended[ends >= self._window.measured_to].min(initial=self._waiting_since))
         self._keep_slow(intended, ends)
-        self._widen_gap(np.sort(ends[ended]))
+        self._keep_pauses(np.sort(ends[ended]))
         for kind in np.unique(kinds[counts]).tolist():
             of_kind = counts & (kinds == kind)
             histograms = self._histograms.setdefault(self._kinds[kind], {})
@@ -228,6 +225,8 @@ class LatencyCollector:
         self._ticks[0] += np.bincount(began, minlength=size)
         self._ticks[1] += np.bincount(began, 1e3 * (ends - starts), size)
         self._ticks[2] += np.bincount(ended, minlength=size)
+        overlaps = _overlaps(starts, ends, self._window)
+        np.maximum.at(self._ticks[3], ended[overlaps], 1e3 * (ends - starts)[overlaps])
 
     def _count_completions(self, kinds: npt.NDArray[np.uint8], ends: Reals) -> None:
         for kind in np.unique(kinds).tolist():
@@ -235,7 +234,7 @@ class LatencyCollector:
             self._completions[self._kinds[kind]] = counts + self._completions.get(self._kinds[kind], 0)
 
     def _keep_slow(self, starts: Reals, ends: Reals) -> None:
-        overlaps = (ends >= self._window.measured_from) & (starts < self._window.measured_to)
+        overlaps = _overlaps(starts, ends, self._window)
         self._overlapping += int(overlaps.sum())
         slow = overlaps & (ends - starts > STALL_MARGIN_MS / 1e3)
         self._slow_spans += (np.column_stack((starts[slow], ends[slow])) - self._window.start).astype("<f8").tobytes()
@@ -244,10 +243,9 @@ class LatencyCollector:
         indexes = ((times - self._window.start) / self._width).astype(np.int64)
         return np.clip(indexes, 0, self._count - 1)
 
-    def _widen_gap(self, ends: Reals) -> None:
+    def _keep_pauses(self, ends: Reals) -> None:
         if len(ends):
             gaps = np.diff(ends, prepend=self._last)
-            self._gap = max(self._gap, float(np.max(gaps)))
             long = np.flatnonzero(gaps >= PAUSE_S_MIN)
             over = ends[long] - self._window.start
             pauses = [*self._pauses, *zip((over - gaps[long]).tolist(), over.tolist(), strict=True)]
@@ -276,8 +274,6 @@ class LatencyCollector:
             failures=self._failures,
             uncertain=self._uncertain,
             total=self._total,
-            gap_s=max(self._gap, since),
-            gap_open=since > self._gap,
             waiting_s=since if is_failing else window.measured_to - self._waiting_since,
             errors=self.errors,
             error_reasons=self._error_reasons,
@@ -308,8 +304,16 @@ def decode_spans(data: bytes) -> Reals:
 
 
 def decode_ticks(data: bytes) -> Reals:
-    """Return three rows by tick: the completed operations that began, their latencies in ms, and those that ended."""
-    return np.frombuffer(data, dtype="<f8").reshape(3, -1)
+    """Return four rows by tick, about the completed operations.
+
+    They are the number that began, the sum of their latencies in ms, the number that ended, and the highest latency of
+    those that ended and overlap the measurement interval.
+    """
+    return np.frombuffer(data, dtype="<f8").reshape(4, -1)
+
+
+def _overlaps(starts: Reals, ends: Reals, window: Window) -> npt.NDArray[np.bool_]:
+    return (ends >= window.measured_from) & (starts < window.measured_to)
 
 
 def _within(times: Reals, window: Window) -> npt.NDArray[np.bool_]:
@@ -419,14 +423,24 @@ def longest_pause(parts: Iterable[Measurements], from_s: float, to_s: float) -> 
     common = [(-inf, inf)]
     for part in parts:
         overlapping = [(start, end) for start, end in part.pauses if start < to_s and end > from_s]
-        shared = ((max(one[0], other[0]), min(one[1], other[1])) for one in common for other in overlapping)
-        common = [each for each in shared if _length(each) > 0]
+        common = list(_intersect(common, overlapping))
     return max(common, key=_length, default=(from_s, from_s))
+
+
+def _intersect(one: list[tuple[float, float]], other: list[tuple[float, float]]) -> Iterator[tuple[float, float]]:
+    """Yield the times that are in both lists of ordered, disjoint intervals."""
+    ends = [end for _, end in other]
+    for start, end in one:
+        index = bisect_right(ends, start)
+        while index < len(other) and other[index][0] < end:
+            yield max(start, other[index][0]), min(end, other[index][1])
+            index += 1
 
 
 def _totals(parts: list[tuple[str, Measurements]], window: Window) -> Summary:
     operations = sum(part.operations for _, part in parts)
-    shortest = min((part for _, part in parts), key=lambda part: part.gap_s)
+    from_s, to_s = window.measured_from - window.start, window.measured_to - window.start
+    pause = longest_pause((part for _, part in parts), from_s, to_s)
     counts_due = all(part.unfinished is not None for _, part in parts)
     return Summary(
         unfinished=sum(part.unfinished or 0 for _, part in parts) if counts_due else None,
@@ -436,8 +450,8 @@ def _totals(parts: list[tuple[str, Measurements]], window: Window) -> Summary:
         unknown=sum(part.uncertain for _, part in parts),
         throughput=operations / window.measured_s,
         offered=sum(part.offered for _, part in parts) / window.measured_s,
-        gap_s=shortest.gap_s,
-        gap_open=shortest.gap_open,
+        gap_s=_length(pause),
+        gap_open=isclose(pause[1], to_s, abs_tol=1e-6),
         waiting_s=max(part.waiting_s for _, part in parts),
         failovers=sum(part.failovers for _, part in parts),
         leader_probes=sum(part.leader_probes for _, part in parts),

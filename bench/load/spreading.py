@@ -7,9 +7,9 @@ a replica would not do: there may be fewer callers than replicas, and a faster r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import cycle
+from itertools import count
 from typing import Any, Generic, Literal, TypeAlias, TypeVar
 
 from bench.load.clients import Client, Outcome, SessionClient
@@ -43,19 +43,27 @@ def homes_of(nearest: Sequence[T], process: int, *, pinned: bool) -> list[T]:
     return [nearest[first]] if pinned else [*nearest[first:], *nearest[:first]]
 
 
-class Rotation(Generic[T]):
-    """Chooses the session for each operation. Reads and writes take turns separately, so that both are spread."""
+class Turns:
+    """Counts reads and writes separately, so that both are spread."""
 
-    def __init__(self, sessions: Sequence[T], writer: T | None = None) -> None:
-        """With a ``writer``, only the reads are spread over ``sessions``."""
+    def __init__(self) -> None:
+        self.reads, self.writes = count(), count()
+
+
+class Rotation(Generic[T]):
+    """Chooses the session for each operation."""
+
+    def __init__(self, sessions: Sequence[T], writer: T | None = None, turns: Turns | None = None) -> None:
+        """With a ``writer``, only the reads are spread over ``sessions``. Several rotations may share ``turns``."""
         self.sessions = [*sessions] if writer is None else [writer, *sessions]
         self.replicas = len(sessions)
         """The number of replicas over which the load is spread."""
-        self._readers: Iterator[T] = cycle(sessions)
-        self._writers: Iterator[T] = cycle(sessions if writer is None else [writer])
+        self._spread, self._writer, self._turns = sessions, writer, turns or Turns()
 
     def choose(self, operation: Any) -> T:
-        return next(self._readers if isinstance(operation, Get | Range) else self._writers)
+        if isinstance(operation, Get | Range):
+            return self._spread[next(self._turns.reads) % self.replicas]
+        return self._spread[next(self._turns.writes) % self.replicas] if self._writer is None else self._writer
 
 
 class SpreadClient(Client):

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from bench.output import literal_text
 from bench.report.formatting import duration_text, mean_text
-from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline
+from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline, remarks, standing_rows
 from bench.report.impacts import has_impacts, impact_rows, region_title
 from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, PointView, experiments_of
@@ -23,9 +23,11 @@ HEADLINE_CALLS: Final = ("start_run", "log_metrics", "log_model", "resolve_alias
 
 
 def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
-    """Print the sentence of each experiment."""
+    """Print the headline of each experiment."""
     for view in views:
         console.print(Text.assemble(literal_text(_lead_in(view, ": "), "bold"), literal_text(headline(view))))
+        for remark in remarks(view):
+            console.print(literal_text(f"  {remark}", "yellow"))
     if symbols := describe_symbols(views):
         console.print(symbols)
     if noise := describe_noise(views):
@@ -33,7 +35,7 @@ def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
 
 
 def print_brief(result_set: ResultSet, console: Console) -> None:
-    """Print the headlines, and then by region the latencies of calls, or the longest waits under faults."""
+    """Print the headlines, and then the latencies or the longest waits by region, or else the ranked figures."""
     views = experiments_of(with_display_names(result_set))
     print_headlines(views, console)
     for view in views:
@@ -45,6 +47,10 @@ def print_brief(result_set: ResultSet, console: Console) -> None:
             console.print()
             console.print(literal_text(f"{_lead_in(view, ', ')}longest wait:", "bold"))
             console.print(_wait_table(view))
+        elif rows := standing_rows(view):
+            console.print()
+            console.print(literal_text(f"{_lead_in(view, ', ')}standings:", "bold"))
+            console.print(_standing_table(rows))
         for label in view.labels:
             if errors := describe_errors(*(run for point in view.of(label) for run in point.runs)):
                 console.print(literal_text(f"{view.name}, {label}: client errors: {errors}", "yellow"))
@@ -58,6 +64,13 @@ def _lead_in(view: ExperimentView, separator: str) -> str:
 
 def _label(view: ExperimentView, point: PointView) -> str:
     return f"{point.label} at {point.value}" if len(view.values) > 1 else point.label
+
+
+def _standing_table(rows: Sequence[Sequence[str]]) -> Table:
+    grid = _region_grid(["ranked by", "target"], ["figure"])
+    for row in rows:
+        grid.add_row(*map(literal_text, row[:3]))
+    return grid
 
 
 def _wait_table(view: ExperimentView) -> Table:

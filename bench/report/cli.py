@@ -69,6 +69,7 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
     type=OutputPath(directory=True),
     help="Output directory for column-width PDF plots without titles.",
 )
+@click.option("--combine", is_flag=True, help="Draw all DIRECTORIES into the same figures.")
 @click.option(
     "--column",
     "column_mm",
@@ -86,20 +87,23 @@ def export(
     column_mm: float,
     *,
     series: Path | None = None,
+    combine: bool = False,
 ) -> None:
     """Export the results DIRECTORIES as one tidy table, and their plots as PDF.
 
     The table has one row per run, region and operation kind. It is printed as CSV unless an output file is given.
     """
+    from bench.report.combination import combine_results
     from bench.report.table_export import as_csv, rows_of, series_rows, write_parquet
 
     if not figures:
-        reject_options("needs --figures", "column_mm")
+        reject_options("needs --figures", "column_mm", "combine")
     try:
         result = [read_results(folder) for folder in folders]
         rows = rows_of(result)
         if not rows:
             raise ResultsError("no completed runs in " + ", ".join(map(str, folders)))
+        drawn = [combine_results(result)] if combine else result
         if series and series.suffix == ".parquet":
             write_parquet(series_rows(result), series)
         elif series:
@@ -113,7 +117,7 @@ def export(
         if figures:
             from bench.report.pdf_export import figure_directories, write_figures
 
-            for folder, into in zip(result, figure_directories(folders, figures), strict=True):
+            for folder, into in zip(drawn, figure_directories([each.path for each in drawn], figures), strict=True):
                 count = len(write_figures(folder, into, column_mm))
                 click.echo(printable(f"{count} figures in {into}"), err=True)
     except (ResultsError, OSError) as error:

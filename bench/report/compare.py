@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from bench.report.formatting import ratio_text
-from bench.report.headlines import metric_of, split_by_clients
+from bench.report.headlines import metric_of, ranking_metrics
 from bench.report.method_changes import describe_method_changes
 from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Metric, contrast
 from bench.report.standings import find_disqualification
@@ -33,6 +33,7 @@ from bench.results import Estimate, Network, ResultSet, RunResult, Scalar
 from bench.results.error_reasons import describe_errors
 from bench.results.estimates import unpaired_ratio
 from bench.results.inputs import declared_round_trips
+from bench.results.sittings import shared_blocks
 from bench.suites.config import Load
 from bench.workloads.config import workload_fields
 
@@ -214,6 +215,8 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
     differences = incomparable(one, other)
     if not paired and first.simulated and second.simulated and _digests_differ(one, other, "costs"):
         differences.append("the simulated costs differ")
+    if paired and first.usable and second.usable and not shared_blocks(first.usable, second.usable)[0]:
+        differences.append("they never ran side by side: add repetitions")
     mismatch = leader_mismatch(first, second)
     if mismatch and not any(each.startswith("leader region") for each in differences):
         differences.append(f"leader region: {mismatch}")
@@ -270,7 +273,8 @@ def _describe_outcome(
         return f"{unchecked[0]} is not ranked (not checked for consistency)"
     clauses = [
         clients + _describe_contrast(first, second, each, paired=paired, names=names)
-        for clients, each in split_by_clients([first, second], metric)
+        for clients, each in ranking_metrics([first, second], metric)
+        if each == metric or each != MEAN_LATENCY or _leads_in_latency(first, second, paired=paired)
     ]
     clauses += [f"{side} had no steady state" for side, point in sides.items() if point.drift]
     clauses += [
@@ -284,6 +288,11 @@ def _describe_outcome(
         if (errors := describe_errors(*point.runs))
     ]
     return "; ".join(clauses)
+
+
+def _leads_in_latency(first: PointView, second: PointView, *, paired: bool) -> bool:
+    is_ranked = not any(find_disqualification(point, MEAN_LATENCY) for point in (first, second))
+    return is_ranked and contrast(second, first, MEAN_LATENCY, paired=paired).doubt is None
 
 
 def _describe_contrast(

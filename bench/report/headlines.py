@@ -1,21 +1,21 @@
-"""The words of a report's first screen: its title, and one sentence for each experiment that says who leads.
+"""The words of a report's first screen: its title, and for each experiment a headline that says who leads.
 
-The HTML report and the terminal print the same sentences. Each ratio in them is that of two figures in the same
-sentence, and each figure is also in the experiment's tables.
+A headline is one or two short sentences, and leaves the figures to the table of standings. Remarks say what limits it.
+The HTML report and the terminal print the same words.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
-from itertools import groupby
+from collections.abc import Sequence
+from itertools import chain, groupby
 from typing import Final
 
 from msgspec.structs import replace
 
 from bench.report.formatting import duration_text, number, percent_text, ratio_text
-from bench.report.impacts import has_impacts, is_closed_loop, lost_regions, recovery_ms
+from bench.report.impacts import has_impacts, is_closed_loop, lost_regions
 from bench.report.peaks import peak_limit, rank_peaks
 from bench.report.significance import (
     AFFECTED_SHARE,
@@ -36,10 +36,10 @@ from bench.results.recovery import SLOWDOWNS
 from replica.text.plurals import counted
 
 TITLE_TARGETS_MAX: Final = 5
-NAMED_TARGETS_MAX: Final = 5
-"""A sentence gives the figures of this many leaders. Of the other targets it gives the range."""
+NAMED_TARGETS_MAX: Final = 3
+"""A headline counts its leaders if there are more."""
 
-CLAUSES_MAX: Final = 3
+_METRIC_NAMES: Final = {THROUGHPUT: "throughput", MEAN_LATENCY: "mean latency"}
 
 STANDING_TITLES: Final = ("ranked by", "target", "figure", "standing", "ratio to the first")
 STANDING_NOTE: Final = (
@@ -123,27 +123,43 @@ def metric_of(view: ExperimentView) -> Metric:
     return THROUGHPUT if view.ranked_by == "throughput" else MEAN_LATENCY
 
 
-def split_by_clients(points: Sequence[PointView], metric: Metric) -> list[tuple[str, Metric]]:
-    """Return the metrics to report, each with its scope. A lost region's clients must also find another replica."""
-    if metric == AFFECTED_SHARE and (lost := lost_regions(points)):
-        return [("in the surviving regions, ", SURVIVING_SHARE), (f"in {_join(lost)} (lost), ", LOST_SHARE)]
-    return [("", metric)]
+def ranking_metrics(points: Sequence[PointView], metric: Metric) -> list[tuple[str, Metric]]:
+    """Return the metrics to report, each with its scope, given the one that decides.
+
+    A lost region's clients must also find another replica. And an outage may leave the cluster slower, by less than
+    what counts as a delay, so the mean latency is compared as well.
+    """
+    if metric != AFFECTED_SHARE:
+        return [("", metric)]
+    shares = [("", metric)]
+    if lost := lost_regions(points):
+        shares = [("in the surviving regions, ", SURVIVING_SHARE), (f"in {_join(lost)} (lost), ", LOST_SHARE)]
+    return [*shares, ("", MEAN_LATENCY)]
 
 
-def _clauses(view: ExperimentView) -> list[tuple[str, Standings]]:
-    """Return the comparisons that decide an experiment, each with the words that say where it holds."""
-    if view.axis in LOAD_AXES and view.numeric and metric_of(view) in {THROUGHPUT, MEAN_LATENCY}:
-        return _ends_of_load(view)
-    metrics = split_by_clients(view.points, metric_of(view))
-    if len(view.values) == 1:
-        return [(clients, rank_points(view.points, metric)) for clients, metric in metrics]
-    return [(clients + at, standings) for clients, metric in metrics for at, standings in _along_axis(view, metric)]
+def _comparisons(view: ExperimentView) -> list[list[tuple[str, Standings]]]:
+    """Return the comparisons that decide an experiment, each with its scope, in one group for each sentence."""
+    metric = metric_of(view)
+    if _sweeps_load(view):
+        return [[comparison] for comparison in _ends_of_load(view)]
+    metrics = ranking_metrics(view.points, metric)
+    if len(view.labels) == 1 and len(metrics) > 1:
+        metrics.pop()
+    if len(view.values) > 1:
+        return [
+            [(clients + _scope(view, value), _rank_at(view, value, each)) for value in view.values]
+            for clients, each in metrics
+        ]
+    ranked = [(clients, rank_points(view.points, each)) for clients, each in metrics]
+    return [list(group) for _, group in groupby(ranked, key=lambda pair: pair[1].metric == MEAN_LATENCY)]
+
+
+def _sweeps_load(view: ExperimentView) -> bool:
+    return view.axis in LOAD_AXES and view.numeric and metric_of(view) in {THROUGHPUT, MEAN_LATENCY}
 
 
 def standing_rows(view: ExperimentView) -> list[tuple[str, ...]]:
-    """Return the `STANDING_TITLES` of every target in the headline's comparisons; none without repetitions."""
-    if sum(len(point.usable) > 1 for point in view.points) < 2 or len(view.labels) < 2:
-        return []
+    """Return the `STANDING_TITLES` of every target in the headline's comparisons."""
     wording = _Wording(view)
     names = {THROUGHPUT: "operations/s", MEAN_LATENCY: "mean latency", LONGEST_WAIT: "longest wait"}
     return [
@@ -154,41 +170,51 @@ def standing_rows(view: ExperimentView) -> list[tuple[str, ...]]:
             entry.standing,
             ratio_text(None if standings.entries[0].point.harness_limited else entry.ratio),
         )
-        for scope, standings in _clauses(view)
+        for scope, standings in chain(*_comparisons(view))
         for index, entry in enumerate(standings.entries)
-        if len(standings.entries) > 1
+        if len(view.labels) > 1
     ]
 
 
 def headline(view: ExperimentView) -> str:
-    """Return the sentence that says who leads by how much, who is equal, or that the lead is undecided."""
+    """Return one or two sentences that say who leads, who is equal, or that there is no clear winner."""
     if not any(point.usable for point in view.points):
         return "No run has measurements."
-    clauses = _clauses(view)
-    wording = _Wording(view)
-    sentence = "; ".join(scope + wording.clause(standings) for scope, standings in clauses)
-    if unranked := _unranked(view, [standings for _, standings in clauses]):
-        sentence += ". Not ranked: " + "; ".join(f"{wording.name(label)} ({why})" for label, why in unranked.items())
-    ranked = [entry.point for _, standings in clauses for entry in standings.entries]
-    if recoveries := wording.recoveries():
-        sentence += f". Without the clients' failover, the cluster could commit again within {recoveries}"
-    if overloads := [wording.overload(point) for point in ranked if point.is_overloaded]:
-        sentence += f". Overloaded, so a lower rate may serve more: {'; '.join(dict.fromkeys(overloads))}"
-    if drifts := [wording.drift(point) for point in ranked if point.drift and not point.falls_behind]:
-        sentence += f". No steady state, so a longer warm-up may change the result: {'; '.join(dict.fromkeys(drifts))}"
-    # A target's name keeps its case.
-    names = tuple(wording.name(label) + after for label in view.labels for after in " ,")
-    begins_with_name = not clauses[0][0] and sentence.startswith(names)
-    return (sentence if begins_with_name else sentence[0].upper() + sentence[1:]) + "."
+    wording, (first, *others) = _Wording(view), _comparisons(view)
+    if others and not _sweeps_load(view):  # after an outage, the latency is news only if a target leads in it
+        latencies = others[-1]
+        has_lead = any(len(each.entries) > len(each.leaders) == 1 for _, each in latencies)
+        others = [latencies] if has_lead and latencies[0][1].metric == MEAN_LATENCY else others[:-1]
+    return " ".join(wording.sentence(group) for group in [first, *others[:1]])
+
+
+def remarks(view: ExperimentView) -> list[str]:
+    """Return the sentences that limit a headline: who is not ranked, overloaded or not in a steady state."""
+    if not any(point.usable for point in view.points):
+        return []
+    wording, comparisons = _Wording(view), [standings for _, standings in chain(*_comparisons(view))]
+    ranked = [entry.point for standings in comparisons for entry in standings.entries]
+    lists = {
+        "Not ranked": [f"{wording.name(label)} ({why})" for label, why in _unranked(view, comparisons).items()],
+        "Overloaded, so a lower rate may serve more": [wording.overload(each) for each in ranked if each.is_overloaded],
+        "No steady state, so a longer warm-up may change the result": [
+            wording.drift(point) for point in ranked if point.drift and not point.falls_behind
+        ],
+    }
+    return [f"{title}: {'; '.join(dict.fromkeys(items))}." for title, items in lists.items() if items]
 
 
 def _unranked(view: ExperimentView, comparisons: Sequence[Standings]) -> dict[str, str]:
     """Return why each target is left out. A reason that holds in only some comparisons says in which."""
     reasons: dict[str, list[str]] = {}
     for standings in comparisons:
+        if len(view.values) > 1:
+            scope = "" if standings.value == "" else _scope(view, standings.value)
+        else:
+            scope = f"in {_METRIC_NAMES.get(standings.metric, 'disruption')}, "
         for label, reason in standings.unranked.items():
-            is_general = standings.value == "" or all(each.unranked.get(label) == reason for each in comparisons)
-            reasons.setdefault(label, []).append(reason if is_general else _scope(view, standings.value) + reason)
+            is_general = all(each.unranked.get(label) == reason for each in comparisons)
+            reasons.setdefault(label, []).append(reason if is_general else scope + reason)
     return {label: "; ".join(dict.fromkeys(texts)) for label, texts in reasons.items()}
 
 
@@ -214,7 +240,7 @@ def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
     if "throughput" not in view.compared_by:
         return [*clauses, (_scope(view, heaviest), rank_points(_points_at(view, heaviest), MEAN_LATENCY))]
     if any(point.offered for point in view.points):
-        scope = "at peak throughput, "
+        scope = "at the peak, "
     elif view.unsaturated == view.labels:
         scope = "at the highest load measured, "
     else:  # a closed loop gives no upper bound on a peak between its loads
@@ -230,41 +256,13 @@ def _rank_at(view: ExperimentView, value: Scalar, metric: Metric) -> Standings:
     return rank_points(points, metric_of(replace(view, points=points)) if metric == THROUGHPUT else metric)
 
 
-def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standings]]:
-    """Return a clause for each stretch of the axis with the same leaders, or else for both its ends."""
-    by_value = {value: _rank_at(view, value, metric) for value in view.values}
-    stretches = [
-        list(values)
-        for _, values in groupby(by_value, key=lambda value: {entry.point.label for entry in by_value[value].leaders})
-    ]
-    if len(view.labels) == 1:
-        return [(_scope(view, value), by_value[value]) for value in _best_and_worst(by_value)]
-    if len(stretches) > CLAUSES_MAX:
-        first, last = view.values[0], view.values[-1]
-        lead_in = "the lead changes several times; "
-        return [(lead_in + _scope(view, first), by_value[first]), (_scope(view, last), by_value[last])]
-    clauses = []
-    for *earlier, value in stretches:
-        scope = _scope(view, value)
-        if earlier:
-            # Only the leaders hold for the whole stretch. The figures and the order of the others may differ.
-            at = _join([str(each) for each in earlier])
-            has_winner = len(by_value[value].leaders) == 1
-            remark = f"the lead is the same at {at}" if has_winner else f"no single winner at {at} either"
-            scope = f"{scope.removesuffix(', ')} ({remark}), "
-        clauses.append((scope, by_value[value]))
-    return clauses
-
-
-def _best_and_worst(by_value: Mapping[Scalar, Standings]) -> list[Scalar]:
-    """Return the values of the axis at which a single target did best and worst, in the order of the axis."""
-    values = list(by_value)
-    ranked = [value for value in values if by_value[value].entries]
+def _best_and_worst(comparisons: Sequence[tuple[str, Standings]]) -> list[tuple[str, Standings]]:
+    """Return the comparisons along an axis in which a single target did best and worst, in their order."""
+    ranked = sorted((pair for pair in comparisons if pair[1].entries), key=lambda pair: pair[1].entries[0].value)
     # Where some values are ranked by latency and others by throughput, no figure is the best.
-    if len(ranked) < 2 or len({by_value[value].metric for value in ranked}) > 1:
-        return [values[0], values[-1]]
-    ranked.sort(key=lambda value: by_value[value].entries[0].value)
-    return [value for value in values if value in {ranked[0], ranked[-1]}]
+    if len(ranked) < 2 or len({standings.metric for _, standings in ranked}) > 1:
+        return [comparisons[0], comparisons[-1]]
+    return [pair for pair in comparisons if pair is ranked[0] or pair is ranked[-1]]
 
 
 class _Wording:
@@ -285,68 +283,72 @@ class _Wording:
         at = f" at {point.value}" if self._is_swept else ""
         return f"{self.name(point.label)}{at} (latency still {point.drift})"
 
-    def recoveries(self) -> str:
-        """Give each point's time to recover from the faults, or the range of many; "" if none is known."""
-        known = [(time_ms, point) for point in self._view.points if (time_ms := recovery_ms(point)) is not None]
-        texts = [
-            f"{duration_text(time_ms)} for {self.name(point.label)}{f' at {point.value}' if self._is_swept else ''}"
-            for time_ms, point in sorted(known, key=lambda pair: pair[0])
-        ]
-        if len(texts) > NAMED_TARGETS_MAX:
-            return f"times from {texts[0]} to {texts[-1]}"
-        return _join(texts) if texts else ""
-
     def overload(self, point: PointView) -> str:
         """Name a point that did not keep up with its load."""
         served = number(point.served_share * point.offered)
         return f"{self.name(point.label)} ({served} of {number(point.offered)} operations/s)"
 
-    def clause(self, standings: Standings) -> str:
-        """Say who leads, with the figures."""
-        entries, metric = standings.entries, standings.metric
-        if not standings.leaders:
+    def sentence(self, comparisons: Sequence[tuple[str, Standings]]) -> str:
+        """Say who leads in a group of comparisons. Those with the same outcome share a clause."""
+        is_alone = len(self._view.labels) == 1
+        if is_alone and len(comparisons) > 2:
+            comparisons = _best_and_worst(comparisons)
+        stretches = [
+            (text, list(group)) for text, group in groupby(comparisons, key=lambda pair: self._clause(pair[1]))
+        ]
+        if len(stretches) > 2:
+            text = f"the outcome changes several times with {self._view.axis_title}"
+        elif len(stretches) == 1 and not self._is_swept:
+            text = stretches[0][0] + self._waits([standings for _, standings in comparisons])
+        else:
+            text = "; ".join(self._span(group) + clause for clause, group in stretches)
+        # A target's name keeps its case.
+        begins_with_name = text.startswith(tuple(self.name(label) + end for label in self._view.labels for end in " ,"))
+        is_scoped = bool(comparisons[0][0]) and text.startswith(comparisons[0][0].partition("=")[0])
+        return (text if begins_with_name and not is_scoped else text[0].upper() + text[1:]) + "."
+
+    def _span(self, stretch: Sequence[tuple[str, Standings]]) -> str:
+        """Return the scope of consecutive comparisons."""
+        scope, last = stretch[0][0], stretch[-1][1].value
+        return scope if len(stretch) == 1 else f"{scope.removesuffix(', ')} to {last}, "
+
+    def _clause(self, standings: Standings) -> str:
+        entries, leaders, metric = standings.entries, standings.leaders, standings.metric
+        if not leaders:
             return "nothing can be ranked"
-        best = entries[0]
         if len(entries) == 1:
-            return f"{self.name(best.point.label)} had {self._described(best, metric)}"
-        if metric in {THROUGHPUT, MEAN_LATENCY} and any(entry.point.harness_limited for entry in entries[1:]):
+            return f"{self._names(entries)} had {self._described(entries[0], metric)}"
+        if metric in _METRIC_NAMES and any(entry.point.harness_limited for entry in entries[1:]):
             limited = self._names([entry for entry in entries if entry.point.harness_limited])
             return f"no winner can be named, because the load generator limited {limited}"
-        worse = [self._against(entry, best, metric) for entry in standings.others]
-        if len(worse) > 2:
-            worse = [f"{len(worse)} others, from {worse[0]} to {worse[-1]}"]
+        within = f" in {_METRIC_NAMES[metric]}" if metric in _METRIC_NAMES else ""
         if standings.doubt is None:
-            verb = "leads" if metric in {THROUGHPUT, MEAN_LATENCY} else "is disrupted least,"
-            return f"{self.name(best.point.label)} {verb} with {self._described(best, metric)}, against {_join(worse)}"
-        text = self._without_winner(standings.leaders, standings.doubt, metric)
-        return f"{text}; worse: {_join(worse)}" if worse else text
+            return f"{self._names(leaders)} {f'leads{within}' if within else 'is disrupted least'}"
+        if standings.doubt == Doubt.EQUAL:
+            return f"{self._names(leaders)} are {standings.doubt.value}{within or ' in disruption'}"
+        among = f" among {self._names(leaders)}" if standings.others else ""
+        reason = "" if standings.doubt == Doubt.NOISE else standings.doubt.value.removeprefix("undecided")
+        return f"no clear winner{within}{among}{reason}"
 
-    def _without_winner(self, leaders: Sequence[Entry], doubt: Doubt, metric: Metric) -> str:
-        best, *rest = leaders[:NAMED_TARGETS_MAX]
-        first = self._described(best, metric)
-        unnamed = [f"{len(leaders) - NAMED_TARGETS_MAX} more"] * (len(leaders) > NAMED_TARGETS_MAX)
-        if doubt == Doubt.EQUAL:
-            figures = [first, *(self.figure(entry, metric) for entry in rest), *unnamed]
-            return f"{self._names(leaders)} are {doubt.value}, with {_join(figures)}"
-        figures = [f"{first} for {self.name(best.point.label)}", *(self._against(each, best, metric) for each in rest)]
-        text = f"the lead is {doubt.value}, with {_join(figures + unnamed)}"
-        if equal := [entry for entry in leaders if entry.standing == "equal"]:
-            text += f", though none is over 5% better than {self._names(equal)}"
-        return text
+    def _waits(self, comparisons: Sequence[Standings]) -> str:
+        """Say how long the clients waited, if faults left no winner."""
+        if any(each.metric not in WAIT_OF_SHARE or each.doubt in {None, Doubt.EQUAL} for each in comparisons):
+            return ""
+        waits_ms = [_wait_ms(entry.point, LONGEST_WAIT) for each in comparisons for entry in each.leaders]
+        shortest, longest = duration_text(min(waits_ms)), duration_text(max(waits_ms))
+        return (
+            f": clients waited up to {longest}"
+            if shortest == longest
+            else f": the longest waits were {shortest} to {longest}"
+        )
 
     def _names(self, entries: Sequence[Entry]) -> str:
-        return _join([self.name(entry.point.label) for entry in entries])
-
-    def _against(self, entry: Entry, best: Entry, metric: Metric) -> str:
-        """Return a figure with its ratio if it is worse, and otherwise with the ratio's interval."""
-        # A leader that nothing disrupted has no share, whose words would say what this one is.
-        text = self.figure(entry, metric) if best.value else self._described(entry, metric)
-        if entry.ratio is not None and not best.point.harness_limited:
-            if entry.standing != "worse":
-                text = f"{text} ({entry.ratio.low:.2f}–{entry.ratio.high:.2f}×)".replace(") (", ", share ")
-            elif metric not in WAIT_OF_SHARE:
-                text += f" ({entry.value / best.value:.2f}×)"
-        return f"{text} for {self.name(entry.point.label)}"
+        """Name targets in the order of the suite, so that their order claims nothing."""
+        labels = {entry.point.label for entry in entries}
+        if len(labels) > NAMED_TARGETS_MAX:
+            total = len(self._view.labels)
+            return f"all {total} targets" if len(labels) == total else f"{len(labels)} of the {total} targets"
+        return _join([self.name(label) for label in self._view.labels if label in labels])
 
     def _described(self, entry: Entry, metric: Metric) -> str:
         """Return a figure with the words that say what it is."""
@@ -382,8 +384,12 @@ class _Wording:
         return f"at least {number(entry.value)}" if math.isinf(limit) else f"{number(entry.value)}–{number(limit)}"
 
 
+def _wait_ms(point: PointView, wait: Metric) -> float:
+    return max(map(wait.of, point.usable))
+
+
 def _wait_text(point: PointView, share: Metric) -> str:
-    return f"(longest wait {duration_text(max(map(WAIT_OF_SHARE[share].of, point.usable)))})"
+    return f"(longest wait {duration_text(_wait_ms(point, WAIT_OF_SHARE[share]))})"
 
 
 def _join(words: Sequence[str]) -> str:

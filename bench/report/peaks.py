@@ -27,6 +27,8 @@ def rank_peaks(view: ExperimentView) -> Standings:
     """Rank each target's best point. In an open loop, a claim must hold wherever in its bracket each peak lies."""
 
     def within_brackets(one: PointView, other: PointView, found: Contrast) -> Contrast:
+        if found.doubt == Doubt.OTHER_SITTING:
+            return found
         lower, higher = sorted((one, other), key=lambda point: mean_of(point, THROUGHPUT))
         if mean_of(higher, THROUGHPUT) >= SERVED_SHARE_MIN * peak_limit(view, lower) and found.outcome != "equal":
             return found._replace(ratio=None)

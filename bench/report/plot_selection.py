@@ -61,7 +61,7 @@ def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
 
 def _throughput_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
     """Yield the overview that suits the axis, and the timelines of the first points with faults."""
-    faulty = [run for run in view.runs if run.faults and run.series.completed]
+    faulty = [run for run in view.runs if run.faults and len(run.series.completed) > 1]
     if view.axis in LOAD_AXES and view.numeric:
         yield PlotSpec("curve", f"{view.title}: latency vs throughput", lambda: plots.curve(view, palette))
     elif view.numeric:

@@ -71,15 +71,16 @@ def timeline(run: RunResult, palette: Palette) -> Any:
     """Throughput, errors and tail latency of one run over time, with its faults."""
     series = run.series
     window_s = series.window_s
-    times = [position * window_s for position in range(len(series.completed) + 1)]
+    times = [position * window_s for position in range(len(series.completed))]
+    completed = series.rates(series.completed)
     colour = palette.colour(run.deployment.label)
     with figure(WIDTH, 5.4, 3, 1, sharex=True, height_ratios=[3, 1.2, 1.8]) as (fig, grid):
         throughput, errors, latency = grid[0][0], grid[1][0], grid[2][0]
-        throughput.stairs([count / window_s for count in series.completed], times, fill=True, color=colour, alpha=0.35)
-        throughput.stairs([count / window_s for count in series.completed], times, color=colour, linewidth=1.4)
+        throughput.stairs(completed, times, fill=True, color=colour, alpha=0.35)
+        throughput.stairs(completed, times, color=colour, linewidth=1.4)
         throughput.set_ylabel("completed,\noperations/s")
-        unknown = [count / window_s for count in series.unknown] or [0.0] * (len(times) - 1)
-        failed = [count / window_s for count in series.failed] or [0.0] * (len(times) - 1)
+        unknown = series.rates(series.unknown) or [0.0] * (len(times) - 1)
+        failed = series.rates(series.failed) or [0.0] * (len(times) - 1)
         errors.stairs(failed, times, fill=True, color=FAULT)
         both = [one + other for one, other in zip(failed, unknown, strict=True)]
         errors.stairs(both, times, baseline=failed, fill=True, color=UNKNOWN_COLOUR)
@@ -89,14 +90,14 @@ def timeline(run: RunResult, palette: Palette) -> Any:
         latency.set_xlabel("seconds from the start of the run")
         for axes in (throughput, errors):
             use_plain_ticks(axes.yaxis)
-        top = max([count / window_s for count in series.completed], default=1.0) or 1.0
+        top = max(completed, default=1.0) or 1.0
         throughput.set_ylim(0, top * 1.25)
         measured_from, measured_to = run.measured_s
         if measured_to > measured_from:
             throughput.plot(
                 [measured_from, measured_to], [0, 0], color=INK, linewidth=3, solid_capstyle="butt", clip_on=False
             )
-        throughput.set_xlim(0, max(times[-1], *(event.at_s for event in run.faults), 0.001))
+        throughput.set_xlim(0, max(times[-1], measured_to, *(event.at_s for event in run.faults), 0.001))
         for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1):
             for axes in (throughput, errors, latency):
                 axes.axvline(event.at_s, color=FAULT, linewidth=1.1, linestyle="-" if not event.error else ":")

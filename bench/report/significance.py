@@ -17,6 +17,7 @@ from bench.report.views import PointView
 from bench.results import Estimate, RunResult, estimate
 from bench.results.contrasts import Sample, adjusted_confidence, simultaneous_ratio
 from bench.results.estimates import CONFIDENCE, unpaired_difference
+from bench.results.sittings import shared_blocks
 
 TIE_SHARE: Final = 0.05
 """The equivalence margin: a smaller difference is no lead, however precise it is."""
@@ -54,6 +55,7 @@ class Doubt(Enum):
     CLIENT_BOUND = "undecided, because the load generator was the limit"
     FAILED_OPERATIONS = "undecided, because operations failed"
     SKIPPED_KNEE = "undecided without more rates near the knee"
+    OTHER_SITTING = "undecided without more repetitions (they never ran side by side)"
     SINGLE_RUN = "undecided without repetitions"
     NOISE = "undecided within the noise of the repetitions"
     EQUAL = f"equal within {TIE_SHARE:.0%}"
@@ -96,12 +98,15 @@ def contrast(
     """
     if metric == MEAN_LATENCY and (one.lacks_calls or other.lacks_calls):
         return Contrast("undecided", Doubt.MISSING_CALLS)
-    own, others = _sample(one, metric), _sample(other, metric)
+    runs = shared_blocks(one.usable, other.usable) if paired else (one.usable, other.usable)
+    if one.usable and other.usable and not runs[0]:
+        return Contrast("undecided", Doubt.OTHER_SITTING)
+    own, others = _sample(runs[0], metric), _sample(runs[1], metric)
     if min(len(own), len(others)) < 2:
         return Contrast("undecided", Doubt.SINGLE_RUN)
     if not paired:
         others = {-1 - repetition: value for repetition, value in others.items()}
-    rest = [_sample(point, metric) for point in among if point is not one and point is not other]
+    rest = [_sample(point.usable, metric) for point in among if point is not one and point is not other]
     result = _contrast_samples(own, others, rest, higher_is_better=metric.higher_is_better)
     # A client-bound target is at least as fast as measured, so it can only win.
     not_ahead = {"better": [other], "worse": [one]}.get(result.outcome, [one, other])
@@ -110,8 +115,8 @@ def contrast(
     return result
 
 
-def _sample(point: PointView, metric: Metric) -> Sample:
-    return {run.repetition: metric.of(run) for run in point.usable}
+def _sample(runs: Sequence[RunResult], metric: Metric) -> Sample:
+    return {run.repetition: metric.of(run) for run in runs}
 
 
 def _contrast_samples(own: Sample, others: Sample, rest: Sequence[Sample], *, higher_is_better: bool) -> Contrast:

@@ -24,6 +24,7 @@ The columns are:
   ``fault_recovery_ms`` is the time until the cluster could commit again.
 - ``samples``: the latencies behind a row. In an open loop they are of the operations that were due, while
   ``operations`` counts those that ended. ``unfinished`` counts the run's operations that never ended.
+- ``sitting``: how often the directory had been extended. Compare only rows of one sitting.
 - Conditions: ``shaping``, ``congestion_control``, the report's ``caveats``, and its ``notes`` on the run.
 """
 
@@ -61,7 +62,7 @@ def rows_of(directories: Iterable[ResultSet]) -> list[Row]:
         row
         | conditions
         | {"notes": "; ".join(explanations(run)), "region_lost": run.is_region_lost(row["region"])}
-        | {"fault_recovery_ms": run.recovery_ms}
+        | {"fault_recovery_ms": run.recovery_ms, "sitting": run.sitting}
         for result_set, run, conditions in runs
         for row in _of_run(result_set, run, parameters)
     ]
@@ -103,16 +104,15 @@ def _window(run: RunResult, index: int, regions: list[str]) -> Row:
     def cell(values: Sequence[float | None]) -> float | None:
         return values[index] if index < len(values) else None
 
-    # The last window also counts what completed after the load had ended, so it has no length.
-    is_last = index == len(series.completed) - 1
-    begun = [fault for fault in run.faults if not fault.error and fault.kind != "heal" and fault.at_s < to_s]
+    throughput = next(iter(series.rates(series.completed[index : index + 2])), None)
+    begun = [fault for fault in run.faults if fault.was_injected and fault.at_s < to_s]
     active = [fault for fault in begun if fault.until_s is None or round(fault.until_s, 6) > from_s]
     return {
         "from_s": from_s,
-        "to_s": None if is_last else to_s,
+        "to_s": None if throughput is None else to_s,
         "measured": round(run.measured_s[0], 6) <= from_s and to_s <= round(run.measured_s[1], 6),
         "operations": series.completed[index],
-        "throughput": None if is_last else series.completed[index] / series.window_s,
+        "throughput": throughput,
         **{name: cell(getattr(series, name)) for name in ("failed", "unknown", "p50_ms", "p99_ms")},
         "faults": "; ".join(fault.detail or fault.kind for fault in active),
         **{f"operations.{region}": cell(series.regions.get(region, [])) for region in regions},

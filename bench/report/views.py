@@ -28,6 +28,7 @@ from bench.results import (
 from bench.results.blocks import find_drift
 from bench.results.estimates import ratio_of_means, unpaired_ratio_of_means
 from bench.results.records import STALL_MARGIN_MS
+from bench.results.sittings import choose_baseline, shared_blocks
 from bench.results.weighting import mixture, supports, weigh, weighted_latencies
 from bench.workloads.config import WRITING
 from replica.text.plurals import counted
@@ -405,6 +406,7 @@ class PointView(msgspec.Struct, kw_only=True):
             f"{failed} calls failed": failed,
             f"{unfinished} operations never ended": unfinished,
             "the swept load was not applied": any(map(_ignores_axis, runs)),
+            "number of runs not fixed beforehand": any(run.sitting for run in runs),
             "partial trace": any(run.partial_trace for run in runs),
             "a fault failed": any(fault.error for run in runs for fault in run.faults),
             "fault behind schedule": any(fault.is_late for run in runs for fault in run.faults),
@@ -580,15 +582,8 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     @property
     def baseline(self) -> str:
         """The target that ratios refer to: the suite's, else a system other than Synod, else the first."""
-        wanted = [label for label in self.labels if self.against and label.startswith(self.against)]
-        if wanted:
-            return wanted[0]
-        others = [
-            label
-            for label in self.labels
-            if any(p.deployment.target != "synod" for p in self.points if p.label == label)
-        ]
-        return others[0] if others and len(others) < len(self.labels) else self.labels[0]
+        first_sitting = min(run.sitting for run in self.runs)
+        return choose_baseline([run.deployment for run in self.runs if run.sitting == first_sitting], self.against)
 
     def ratio_to_baseline(self, point: PointView, of: str = "throughput") -> Estimate | None:
         """Return the paired ratio of throughput or mean latency to the baseline's, or None if not comparable."""
@@ -636,7 +631,7 @@ def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], flo
 
     The interval is paired by repetition. It is Welch's if only one side completed some repetition.
     """
-    own, others = ({run.repetition: of(run) for run in point.usable} for point in (one, other))
+    own, others = ({run.repetition: of(run) for run in runs} for runs in shared_blocks(one.usable, other.usable))
     result = ratio_of_means([(own[repetition], others[repetition]) for repetition in own if repetition in others])
     if result is None:
         return None

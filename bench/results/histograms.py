@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -68,10 +69,11 @@ def merged_latencies(
 
 
 def percentile_ms(histogram: Any, percentile: float) -> float:
-    """Return a percentile (0 to 100) in ms, or 0 if the histogram is empty."""
+    """Return the least latency in ms that at least ``percentile`` % do not exceed; 0 if the histogram is empty."""
     if not histogram.get_total_count():
         return 0.0
-    rank = histogram.get_target_count_at_percentile(percentile)
+    # The library rounds the rank, and would differ between counts and weights. The margin is for the weights' rounding.
+    rank = max(1, math.ceil(histogram.get_total_count() * (percentile / 100 - 1e-7)))
     bucket = histogram.get_value_from_index(int(_counts(histogram).cumsum().searchsorted(np.uint64(rank))))
     edge = histogram.get_highest_equivalent_value if percentile else histogram.get_lowest_equivalent_value
     return float(edge(bucket)) / 1e3

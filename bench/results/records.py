@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 """Format version. New fields get defaults; changing a field's meaning increments the version.
 
 Format 1 pooled the latencies of all regions. They are weighted when such a run is read. Up to format 2, an open loop's
 histograms held the operations that ended in the measurement interval. Such a run has no `Summary.unfinished`.
+From format 4 on, a directory may hold several sittings, whose runs must not be compared. Earlier ones have only one.
 """
 
 CEILING_FACTOR: Final = 1.5
@@ -102,6 +104,8 @@ class Manifest(msgspec.Struct, kw_only=True):
     ceilings: list[Ceiling] = []
     modules: dict[str, dict[str, str]] = {}
     """For the inputs ``imports`` and ``synod``, the digest of each module. It serves only to name what has changed."""
+    earlier_suites: list[dict[str, Any]] = []
+    """The suite of each earlier sitting, if repetitions or targets were added after it had finished."""
 
 
 class Ceiling(msgspec.Struct, frozen=True, kw_only=True):
@@ -188,6 +192,10 @@ class Series(msgspec.Struct, kw_only=True):
     """``completed`` by the region of the client."""
     region_mean_ms: dict[str, list[float | None]] = {}
     """Mean latency by the region of the client."""
+
+    def rates(self, counts: Sequence[int]) -> list[float]:
+        """Return counts per second. The last window has no length, since it also counts what ended after the load."""
+        return [count / self.window_s for count in counts[:-1]]
 
     def mean_ms(self, region: str, from_s: float, to_s: float) -> float | None:
         """Return the mean latency of ``region`` over the windows in a time range, or None if none completed."""
@@ -294,6 +302,13 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """True if that was when a new leader began to accept commands, and False if it was when the log advanced again."""
     elections_s: list[float] | None = None
     """When a new leader began to accept commands, from this fault until the next; None if that was not observed."""
+    applied: bool = False
+    """True if a real cluster got it, which matters beside an ``error``: its healing may be what failed."""
+
+    @property
+    def was_injected(self) -> bool:
+        """True if it disturbed the cluster."""
+        return self.kind != "heal" and (self.applied or not self.error)
 
     @property
     def recovery_ms(self) -> float | None:
@@ -592,6 +607,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     """The figures before, during and after each fault; empty without faults, and in runs of 0.11.0 and earlier."""
     sessions: int = 0
     """The most replicas over which one generator spread its load; 0 in runs of 0.11.0 and earlier, which used one."""
+    sitting: int = 0
+    """How often the directory had been extended when this run was planned."""
 
     @property
     def recovery_ms(self) -> float | None:

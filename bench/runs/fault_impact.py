@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
-from bench.load.measurements import Measurements, Reals, decode_spans
+from bench.load.measurements import TICK_S, Measurements, Reals, decode_spans, decode_ticks
 from bench.results import FaultEvent, decode_histogram, merge_histograms, percentile_ms
 from bench.results.records import STALL_MARGIN_MS, FaultImpact
 
@@ -29,8 +29,9 @@ def measure_impacts(
 
     ``callers`` is the number of each generator's clients in a closed loop, and None in an open loop.
     """
-    # A fault that could not be healed has an error too, and its effect counts.
-    first_s = min((fault.at_s for fault in faults if fault.kind != "heal"), default=math.inf)
+    # If no fault could be injected, the run still needs the figures by which the other targets are ranked.
+    counted = [fault for fault in faults if fault.was_injected] or [each for each in faults if each.kind != "heal"]
+    first_s = min((fault.at_s for fault in counted), default=math.inf)
     if first_s >= measured_s[1]:
         return []
     impacts = []
@@ -83,7 +84,10 @@ def _usual_ms(parts: Sequence[Measurements], first_s: float, warm_up_s: float) -
 
 
 def _slowest_ms(parts: Sequence[Measurements], first_s: float) -> float:
-    """Return the highest latency from the time window of the first fault on, given that none is a slow span's."""
+    """Return the highest latency that ended from the first fault on, given that none is a slow span's."""
+    if all(part.ticks for part in parts):
+        return max(float(decode_ticks(part.ticks)[3, round(first_s / TICK_S) :].max(initial=0.0)) for part in parts)
+    # A generator of the last release has only its time windows.
     windows = (window for part in parts for window in part.windows[int(first_s / part.window_s) :])
     slowest_us = max((decode_histogram(window).get_max_value() for window in windows), default=0)
     return min(STALL_MARGIN_MS, float(slowest_us) / 1e3)

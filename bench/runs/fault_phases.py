@@ -18,12 +18,12 @@ def measure_phases(
     client_shares: Mapping[str, float],
 ) -> list[Phase]:
     """Return the phases of the measurement interval, given each generator's region and measurements."""
-    injected = [fault for fault in faults if fault.kind != "heal" and fault.at_s < measured_s[1]]
+    injected = [fault for fault in faults if fault.was_injected and fault.at_s < measured_s[1]]
     if not injected or not all(part.ticks for _, part in parts):  # a generator of the last release has none
         return []
     by_region: dict[str, Reals] = {}
     for region, part in parts:
-        by_region[region] = decode_ticks(part.ticks) + by_region.get(region, 0.0)
+        by_region[region] = decode_ticks(part.ticks)[:3] + by_region.get(region, 0.0)
     spans = [(_tick(each.at_s), inf if each.until_s is None else _tick(each.until_s), each.kind) for each in injected]
     first, last = map(_tick, measured_s)
     cuts = {first, last, *(int(at) for begin, end, _ in spans for at in (begin, end) if first < at < last)}

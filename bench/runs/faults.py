@@ -195,6 +195,7 @@ class Timeline:
             return
         event.lost_regions = fault.lost_regions(fault.group or (event.replica,), self._regions())
         event.at_s = min(event.at_s, self._now())
+        event.applied = True
         self._active.append(active)
         self._schedule_healing([active], fault.for_s)
 
@@ -214,6 +215,7 @@ class Timeline:
             except (ClusterError, admin.AdminError) as error:
                 event.error = str(error)
             else:
+                event.applied = True
                 self._active.append(part)
         event.lost_regions = [] if event.error else fault.lost_regions(members, self._regions())
         self._schedule_healing(parts, fault.for_s)

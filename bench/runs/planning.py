@@ -86,6 +86,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     trace_notes: tuple[str, ...] = ()
     """How the replay of a trace differs from what was recorded."""
     partial_trace: bool = False
+    sitting: int = 0
+    """As in `RunResult`."""
 
     @property
     def needs_new_deployment(self) -> bool:
@@ -202,7 +204,7 @@ def _expand(suite: Suite, entries: Mapping[str, Sequence[TargetEntry]]) -> list[
     plans = [
         resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
         for experiment in suite.experiments
-        for repetition in range(experiment.repetitions or suite.repetitions)
+        for repetition in range(suite.repetitions_of(experiment))
         for value, entry in _run_order(suite, _values(experiment), entries[experiment.name][:: (-1) ** repetition])
     ]
     if suite.turns != "deployments":

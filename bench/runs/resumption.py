@@ -58,23 +58,54 @@ def require_resumable(
             )
 
 
+def extends(suite: Suite, stored: Mapping[str, Any]) -> bool:
+    """Return True if ``suite`` has more repetitions or more targets than a stored one, and is otherwise the same."""
+    try:
+        earlier = msgspec.convert(stored, Suite)
+    except msgspec.ValidationError:
+        return False
+
+    def rest(each: Suite) -> object:
+        experiments = [replace(experiment, repetitions=0) for experiment in each.experiments]
+        return _comparable(msgspec.to_builtins(replace(each, targets=[], repetitions=1, experiments=experiments)))
+
+    if rest(earlier) != rest(suite) or not all(entry in suite.targets for entry in earlier.targets):
+        return False
+    more = [
+        suite.repetitions_of(new) - earlier.repetitions_of(old)
+        for new, old in zip(suite.experiments, earlier.experiments, strict=True)
+    ]
+    return min(more) >= 0 and (any(more) or len(suite.targets) > len(earlier.targets))
+
+
 def _require_same_suite(stored: ResultSet, suite: Suite) -> None:
     wanted = _comparable(msgspec.to_builtins(suite))
     differences = list(_differences(_comparable(stored.manifest.suite), wanted, "suite"))
-    if differences and all(".repetitions was " in each for each in differences):
+    if not differences:
+        return
+    is_larger = extends(suite, stored.manifest.suite)
+    if is_larger and not stored.manifest.finished:
         raise SuiteError(
-            f"the number of repetitions cannot be changed in {stored.path} ({differences[0]}). "
+            f"{stored.path} is unfinished, so nothing can be added to it ({differences[0]}). "
+            "Nothing was run: first resume it with its own options"
+        )
+    if all(".repetitions was " in each for each in differences):
+        raise SuiteError(
+            f"the number of repetitions cannot be {'changed' if is_larger else 'lowered'} "
+            f"in {stored.path} ({differences[0]}). "
             "Nothing was run: use another directory, or the same number to resume"
         )
-    if differences:
-        hint = ""
-        if all(each.startswith("suite.targets") for each in differences):
-            hint = ". `synod bench compare DIRECTORY:TARGET DIRECTORY:TARGET` compares targets of two directories"
-        raise SuiteError(
-            f"{stored.path} holds the results of another suite or of other targets "
-            f"({'; '.join(differences[:DIFFERENCES_SHOWN])}). "
-            f"Nothing was run: use another directory, or the same suite and options to resume{hint}"
+    hint = ""
+    if all(each.startswith("suite.targets") for each in differences):
+        hint = (
+            ". To add a target, name the earlier ones too. "
+            "`synod bench compare DIRECTORY:TARGET DIRECTORY:TARGET` compares targets of two directories"
         )
+    raise SuiteError(
+        f"{stored.path} holds the results of another suite or of other targets "
+        f"({'; '.join(differences[:DIFFERENCES_SHOWN])}). "
+        f"Nothing was run: use another directory, or the same suite and options to resume{hint}"
+    )
 
 
 def _comparable(configuration: dict[str, Any]) -> object:

@@ -33,6 +33,7 @@ from bench.results.error_reasons import describe_errors
 from bench.results.inputs import CODE_INPUTS
 from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
+from bench.runs.growth import describe_sitting, plan_sittings
 from bench.runs.inputs import (
     describe_changed_modules,
     describe_inputs,
@@ -40,7 +41,7 @@ from bench.runs.inputs import (
     input_digests_by_run,
     module_digests,
 )
-from bench.runs.planning import Plan, SuitePlan, plan_suite
+from bench.runs.planning import Plan, SuitePlan
 from bench.runs.progress import ProgressListener
 from bench.runs.resumption import require_resumable
 from bench.runs.single_run import measure
@@ -122,7 +123,7 @@ async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener
     """
     for message in remove_leftovers():
         progress.message(message)
-    return await run_plans(suite, plan_suite(suite), settings, progress)
+    return await run_plans(suite, plan_sittings(suite, settings.directory), settings, progress)
 
 
 async def run_plans(suite: Suite, planned: SuitePlan, settings: Settings, progress: ProgressListener) -> Manifest:
@@ -209,6 +210,7 @@ class _SuiteRunner:
     def __init__(self, suite: Suite, planned: SuitePlan, settings: Settings, progress: ProgressListener) -> None:
         self._suite = suite
         self._plans = planned.plans
+        self._sitting = max((plan.sitting for plan in planned.plans), default=0)
         self._settings = settings
         self._directory = settings.directory
         self._progress = progress
@@ -231,8 +233,13 @@ class _SuiteRunner:
         announced = [plan.announced() for plan in planned.plans]
         if (self._directory / results.MANIFEST).exists():
             stored = results.read_results(self._directory)
-            require_resumable(stored, self._suite, self._plans, self._inputs)
             manifest = stored.manifest
+            if self._sitting > len(manifest.earlier_suites):
+                manifest.earlier_suites.append(manifest.suite)
+                manifest.format, manifest.suite, manifest.finished = results.FORMAT, configuration, ""
+                manifest.summary = self._suite.summary
+                manifest.notes.append(describe_sitting(self._plans, results.timestamp()))
+            require_resumable(stored, self._suite, self._plans, self._inputs)
             manifest.modules = module_digests(self._plans)
             manifest.planned, manifest.skipped = announced, planned.skipped
             return manifest
@@ -269,7 +276,8 @@ class _SuiteRunner:
         self._directory.mkdir(parents=True, exist_ok=True)
         self._save()
         done = self._done()
-        waiting = [plan for plan in self._plans if plan.id not in done]
+        # A failed run of an earlier sitting stays failed: the other runs of its block are too long ago.
+        waiting = [plan for plan in self._plans if plan.id not in done and plan.sitting == self._sitting]
         for run in results.read_results(self._directory).runs:
             self._track_saturation(run)
         ceilings = missing_ceilings(waiting, self._manifest.ceilings) if self._settings.ceilings else []
@@ -461,6 +469,7 @@ class _SuiteRunner:
             deployment=find_target(plan.entry.target)(plan.entry, plan.shape).describe(),
             point=plan.point,
             repetition=plan.repetition,
+            sitting=plan.sitting,
             seed=plan.seed,
             started=results.timestamp(),
             workload=msgspec.to_builtins(plan.workload),

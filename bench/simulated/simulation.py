@@ -16,7 +16,7 @@ from bench.load.driver import PRELOAD_IN_FLIGHT
 from bench.load.generator import GeneratorResult, GeneratorSpec, trace_shares, window_of
 from bench.load.history import FinalRead, Recorder
 from bench.load.measurements import LatencyCollector, Window
-from bench.load.spreading import Rotation, homes_of, spread_of
+from bench.load.spreading import Rotation, Turns, homes_of, spread_of
 from bench.results import FaultEvent, Link, Network, Resources
 from bench.results.recovery import CommitLog
 from bench.shaping import UNSHAPED
@@ -267,7 +267,10 @@ class Simulation:
         """Execute one run. Return each generator's results and the run's window. Raises `SimulationLimit`."""
         world = self.world
         world.events = 0
-        rotations = [self._rotation(spec) for spec in specs]
+        # A region's generators take turns together. Apart, their turns would collide, which makes Mencius skip, and
+        # its throughput would depend on their number.
+        turns = {spec.region: Turns() for spec in specs}
+        rotations = [self._rotation(spec, turns[spec.region]) for spec in specs]
         clients = [client for rotation in rotations for client in rotation.sessions]
         canary_clients = [[self._client(spec) for _ in range(CANARIES * spec.canaries)] for spec in specs]
         self._open_sessions([*clients, *chain(*canary_clients)])
@@ -410,7 +413,7 @@ class Simulation:
         for client in self._clients.values():
             self.world.after(self._link(replica, client.endpoint).delay_ms / 1000, notify, client)
 
-    def _rotation(self, spec: GeneratorSpec) -> Rotation[SimulatedClient]:
+    def _rotation(self, spec: GeneratorSpec, turns: Turns) -> Rotation[SimulatedClient]:
         """Create the sessions of a generator. Each has its own CPU, so that the number of generators limits nothing."""
         capabilities = self.spec.offers(parse_options(self.spec, self.shape.options))
         region = spec.region or self._regions[1]
@@ -421,9 +424,9 @@ class Simulation:
         topology = self.topology
         trips = {each: topology.round_trip(region, self._regions[each]) if topology else 0.0 for each in self.replicas}
         nearest = [replica for replica in trips if trips[replica] == min(trips.values())]
-        homes = homes_of(nearest, spec.client % spec.load.processes, pinned=spec.load.pinned)
+        homes = homes_of(nearest, spec.client % spec.load.processes, pinned=True) if spec.load.pinned else nearest
         sessions = [self._client(spec, home) for home in homes]
-        return Rotation(sessions, self._client(spec) if spread == "reads" and len(homes) > 1 else None)
+        return Rotation(sessions, self._client(spec) if spread == "reads" and len(homes) > 1 else None, turns)
 
     def _client(self, spec: GeneratorSpec, home: int = 0) -> SimulatedClient:
         endpoint = -1 - len(self._clients)

@@ -339,6 +339,10 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     first target.
     """
 
+    def repetitions_of(self, experiment: Experiment) -> int:
+        """Return how often each point of one of its experiments is run."""
+        return experiment.repetitions or self.repetitions
+
 
 def available_suites() -> list[str]:
     """Return the names of the built-in suites."""

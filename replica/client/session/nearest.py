@@ -132,7 +132,9 @@ class NearestReplica:
         nearest = min(endpoints, key=seconds.__getitem__)
         if self._randomness is not None:
             await self.draw(current, equally_near({each: seconds[each] for each in endpoints}))
-        elif _is_nearer(seconds[nearest], seconds[current], self._tie_s):
+            if self._randomness is None:
+                return
+        if _is_nearer(seconds[nearest], seconds[current], self._tie_s):
             await self._move(nearest)
 
     async def _move(self, endpoint: str) -> None:

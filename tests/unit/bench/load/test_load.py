@@ -38,7 +38,7 @@ def test_the_summary_covers_the_measurement_interval_and_the_series_the_whole_ru
     assert measured.completed == [1, 1, 2, 1]
     assert measured.unknown == [0, 0, 1, 0]
     assert (measured.operations, measured.uncertain, measured.total) == (3, 1, 5)
-    assert measured.gap_s == pytest.approx(1.0)
+    assert merge([("", measured)], WINDOW, open_loop=False)[0].gap_s == pytest.approx(1.0)
     assert measured.errors == {"ValueError": 1}
 
 

@@ -1,4 +1,4 @@
-"""The first screen of a report answers: it names the leader or a tie, and its ratios are of the figures beside them."""
+"""The first screen of a report answers: it names the leader or a tie, and leaves the figures to its tables."""
 
 import html
 import io
@@ -16,7 +16,7 @@ from bench.load.measurements import LatencyCollector, Window
 from bench.report import experiments_of, print_tables, write_report
 from bench.report.brief import print_brief
 from bench.report.formatting import number
-from bench.report.headlines import headline, report_title
+from bench.report.headlines import headline, remarks, report_title, standing_rows
 from bench.report.plot_selection import palette_of
 from bench.report.table_export import rows_of
 from bench.report.target_names import display_name
@@ -57,9 +57,22 @@ faults = [{ at_s = 1.0, kind = "kill", region = "ohio", for_s = 3.0 }]
 def said(tmp_path):
     def say(runs):
         [view] = experiments_of(read_results(write_results(tmp_path, runs)))
-        return headline(view).replace("\N{NARROW NO-BREAK SPACE}", "")
+        return told(view)
 
     return say
+
+
+def told(view):
+    return " ".join([headline(view), *remarks(view)]).replace("\N{NARROW NO-BREAK SPACE}", "")
+
+
+@pytest.fixture
+def peaks(tmp_path):
+    def figures(runs):
+        [view] = experiments_of(read_results(write_results(tmp_path, runs)))
+        return [row[1:3] for row in standing_rows(view)[-2:]]
+
+    return figures
 
 
 def rates(**by_label):
@@ -105,22 +118,20 @@ BEYOND_SATURATION = [
     [
         (
             {"a": [100], "b": [200]},
-            "The lead is undecided without repetitions, with 200 operations/s for b and 100 for a.",
+            "No clear winner in throughput without repetitions.",
         ),
-        ({"a": [100] * 2, "b": [200] * 2}, "b leads with 200 operations/s, against 100 (0.50×) for a."),
-        ({"a": [100] * 2, "b": [104] * 2}, "b and a are equal within 5%, with 104 operations/s and 100."),
-        ({"a": [100, 110, 120], "b": [108, 119, 130]}, "b leads with 119 operations/s, against 110 (0.92×) for a."),
+        ({"a": [100] * 2, "b": [200] * 2}, "b leads in throughput."),
+        ({"a": [100] * 2, "b": [104] * 2}, "a and b are equal within 5% in throughput."),
+        ({"a": [100, 110, 120], "b": [108, 119, 130]}, "b leads in throughput."),
         (
             {"a": [100, 200, 150], "b": [220, 120, 200], "c": [10, 10, 10]},
-            (
-                "The lead is undecided within the noise of the repetitions, with 180 operations/s for b and "
-                "150 (0.18–3.87×) for a; worse: 10 (0.06×) for c."
-            ),
+            "No clear winner in throughput among a and b.",
         ),
         (
             {"a": [100] * 2, "b": [200] * 2, "c": [300] * 2, "d": [400] * 2},
-            "d leads with 400 operations/s, against 3 others, from 300 (0.75×) for c to 100 (0.25×) for a.",
+            "d leads in throughput.",
         ),
+        (dict.fromkeys("abcd", [100] * 2), "All 4 targets are equal within 5% in throughput."),
         ({"a": [100]}, "a had 100 operations/s."),
     ],
 )
@@ -141,7 +152,7 @@ def test_a_lead_is_claimed_only_beyond_the_noise(said, by_label, sentence):
 )
 def test_a_target_on_other_terms_does_not_lead(said, fields, reason):
     sentence = said([run_result("x", "odd", throughput=900.0, **fields), *rates(a=[100] * 2, b=[200] * 2)])
-    assert sentence == f"b leads with 200 operations/s, against 100 (0.50×) for a. Not ranked: odd ({reason})."
+    assert sentence == f"b leads in throughput. Not ranked: odd ({reason})."
 
 
 def test_a_latency_that_leaves_out_part_of_the_load_does_not_lead(said):
@@ -162,37 +173,38 @@ def test_a_latency_that_leaves_out_part_of_the_load_does_not_lead(said):
 def test_the_load_generator_decides_no_lead(said):
     runs = rates(a=[100] * 2, b=[200] * 2)
     runs[2].harness_limited = True
-    assert said(runs) == "b leads with 200 operations/s (limited by the load generator), against 100 for a."
+    assert said(runs) == "b leads in throughput."
     runs[0].harness_limited = True
-    assert said(runs) == "No winner can be named, because the load generator limited b and a."
+    assert said(runs) == "No winner can be named, because the load generator limited a and b."
 
 
-def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
+def test_a_sweep_of_the_load_is_decided_at_both_ends(said, peaks):
+    assert peaks(repeated(BEYOND_SATURATION)) == [("a", "800–900"), ("b", "400–900")]
     assert said(repeated(BEYOND_SATURATION)) == (
-        "At 100 operations/s, b leads with a mean latency of 6.7 ms, against 16.8 ms (2.51×) for a; "
-        "at peak throughput, the lead is undecided without more rates near the knee, with 800–900 operations/s for a "
-        "and 400–900 for b. Overloaded, so a lower rate may serve more: a (800 of 900 operations/s); "
+        "At 100 operations/s, b leads in mean latency. "
+        "At the peak, no clear winner in throughput without more rates near the knee. "
+        "Overloaded, so a lower rate may serve more: a (800 of 900 operations/s); "
         "b (400 of 900 operations/s)."
     )
 
 
-def test_a_peak_leads_if_it_exceeds_a_rate_that_overloaded_the_other(said):
+def test_a_peak_leads_if_it_exceeds_a_rate_that_overloaded_the_other(said, peaks):
     runs = [*BEYOND_SATURATION, open_loop("a", 600, 600.0, 20.0), open_loop("b", 600, 450.0, 900.0)]
-    assert "at peak throughput, a leads with 800–900 operations/s, against 450–600 for b." in said(repeated(runs))
+    assert "At the peak, a leads in throughput." in said(repeated(runs))
+    assert peaks(repeated(runs)) == [("a", "800–900"), ("b", "450–600")]
 
 
 @pytest.mark.parametrize("overloaded_ms", [1.0, 3000.0])
 def test_targets_that_keep_up_are_ranked_by_latency_beside_an_overloaded_one(said, overloaded_ms):
     figures = [("a", 1000.0, 2.0), ("b", 1000.0, 200.0), ("c", 400.0, overloaded_ms)]
     assert said(repeated([open_loop(label, 1000, served, ms) for label, served, ms in figures])) == (
-        "a leads with a mean latency of 2 ms, against 200 ms (100.00×) for b. "
-        "Not ranked: c (overloaded: served 40% of the offered load)."
+        "a leads in mean latency. Not ranked: c (overloaded: served 40% of the offered load)."
     )
 
 
 def test_an_overload_at_one_value_of_an_axis_leaves_the_others_ranked_by_latency(said):
     runs = [replace(run, point=replace(run.point, axis="keys")) for run in BEYOND_SATURATION]
-    assert re.match(r"At keys = 100, b leads with a mean latency.* 900, a leads with 800 op", said(repeated(runs)))
+    assert re.match(r"At keys = 100, b leads in mean latency; at keys = 900, a leads in thr", said(repeated(runs)))
 
 
 def test_a_target_that_is_not_ranked_at_one_value_is_named_with_that_value(said):
@@ -209,7 +221,7 @@ def sweep_with_a_shortfall():
 
 
 @pytest.mark.parametrize("loop", ["open", "open, then collapsed", "closed"])
-def test_a_client_bound_point_does_not_cap_a_peak(said, loop):
+def test_a_client_bound_point_does_not_cap_a_peak(said, peaks, loop):
     runs = sweep_with_a_shortfall()
     runs[-1].harness_limited = True
     if loop == "open, then collapsed":
@@ -217,8 +229,8 @@ def test_a_client_bound_point_does_not_cap_a_peak(said, loop):
     for run in runs if loop == "closed" else ():
         run.summary.offered = 0.0
     sentence = said(repeated(runs))
-    assert "undecided, because the load generator was the limit" in sentence
-    assert "500–" not in sentence
+    assert "no clear winner in throughput, because the load generator was the limit" in sentence
+    assert "500–" not in str(peaks(repeated(runs)))
 
 
 @pytest.mark.parametrize(
@@ -236,8 +248,8 @@ def test_a_shortfall_that_errors_explain_is_no_overload(tmp_path, field, count, 
     setattr(runs[-1].summary, field, count)
     [view] = experiments_of(read_results(write_results(tmp_path, repeated(runs))))
     assert "overloaded: " * is_overload + "served 44% of the offered load" in view.at("b", 900).flags()
-    expected = "a leads .* 500–900 for b" if is_overload else "because operations failed, .* at least 500 for b"
-    assert re.search(expected, headline(view))
+    assert ("a leads in throughput" if is_overload else "because operations failed") in headline(view)
+    assert standing_rows(view)[-1][1:3] == ("b", "500–900" if is_overload else "at least 500")
 
 
 def shown_everywhere(path):
@@ -263,17 +275,15 @@ def test_an_overload_and_the_reason_for_errors_are_shown_everywhere(tmp_path):
 
 
 def test_a_change_of_the_lead_along_an_axis_is_named(said):
-    first, second = said(conflict()).split("; ")
-    assert re.match(r"At conflicting operations, % = 25 \(the lead is the same at 0\), epaxos leads", first)
-    assert re.match(
-        r"at conflicting operations, % = 100 \(the lead is the same at 50 and 75\), multipaxos leads", second
+    assert said(conflict()) == (
+        "At conflicting operations, % = 0 to 25, epaxos leads in throughput; "
+        "at conflicting operations, % = 50 to 100, multipaxos leads in throughput."
     )
 
 
 def test_an_undecided_stretch_of_an_axis_is_not_said_to_have_the_same_lead(said):
     text = said([run for run in conflict() if run.repetition == 0])  # epaxos is ahead at 0, and multipaxos at 100
-    assert "the lead is the same" not in text
-    assert "100 (no single winner at 0, 25, 50 and 75 either), the lead is undecided" in text
+    assert text == "At conflicting operations, % = 0 to 100, no clear winner in throughput without repetitions."
 
 
 def test_a_busy_machine_is_named_with_the_answer(tmp_path):
@@ -351,7 +361,7 @@ def test_a_target_is_named_with_its_settings_and_their_meaning(tmp_path):
     stored.manifest.suite["baseline"] = "vpaxos, f_z"
     print_tables(stored, Console(file=(output := io.StringIO()), width=200))
     for text in (output.getvalue(), write_report(stored).read_text()):
-        assert "vpaxos (f_z=0) leads with 200 operations/s, against 100 (0.50×) for vpaxos, my own." in text
+        assert "vpaxos (f_z=0) leads in throughput." in text
         assert "f_z is the number of regions that may fail." in text
         assert "throughput vs vpaxos (f_z=0)" in text
     for name in ("vpaxos (f_z=0)", "vpaxos, f_z 0"):
@@ -379,7 +389,7 @@ def test_an_outage_of_some_keys_is_not_taken_for_a_short_pause(tmp_path, monkeyp
     monkeypatch.chdir(tmp_path)
     (tmp_path / "loss.toml").write_text(REGION_LOSS)
     done = CliRunner().invoke(bench, shlex.split("suite loss.toml --no-report --into out"), catch_exceptions=False)
-    assert "loss: In the surviving regions, the lead is undecided without repetitions" in done.output
+    assert "loss: No clear winner without repetitions: the longest waits were" in done.output
     assert re.search(r"zoned: in california, \d\d% of the operations were delayed.* wait was [34]\.\d s", done.output)
     stored = read_results("out")
     zoned, single = stored.runs
@@ -390,7 +400,7 @@ def test_an_outage_of_some_keys_is_not_taken_for_a_short_pause(tmp_path, monkeyp
     for run in stored.runs:  # as release 0.6.0 stored them
         run.impacts = []
     stored.runs[:] = repeated(stored.runs)
-    assert headline(experiments_of(stored)[0]).startswith("single is disrupted least, with a longest wait of")
+    assert headline(experiments_of(stored)[0]).startswith("single is disrupted least.")
 
 
 def impact_of(spans, failures=(), callers=None):
@@ -435,10 +445,16 @@ def test_a_fault_without_effect_says_so(said):
     run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 4.04)])])
     assert said([run]) == "a had no operation delayed or failed (longest wait 40 ms)."
     other = run_result("x", "b", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 6.0)])])
-    assert "undecided without repetitions" in said([run, other])
-    assert said(repeated([run, other])).endswith(
-        "against 50% of operations delayed or failed (longest wait 2.0 s) for b."
-    )
+    assert said([run, other]) == "No clear winner without repetitions: the longest waits were 40 ms to 2.0 s."
+    assert said(repeated([run, other])) == "a is disrupted least."
+
+
+def test_a_kill_that_leaves_a_target_slower_shows_in_the_ranking(tmp_path, said):
+    impacts = [impact_of([(1.0, 1.01), (4.0, 4.2)])]  # too fast to count as delayed
+    runs = [run_result("x", name, faults=KILL, impacts=impacts, mean_ms=ms) for name, ms in (("a", 150.0), ("b", 10.0))]
+    assert said(repeated(runs)) == "a and b are equal within 5% in disruption. b leads in mean latency."
+    comparison = CliRunner().invoke(bench, ["compare", f"{tmp_path}:a", f"{tmp_path}:b", "--json"]).output
+    assert "the second leads in mean latency" in comparison
 
 
 @pytest.mark.usefixtures("unrendered_plots")
@@ -455,7 +471,7 @@ def test_the_surviving_regions_are_ranked_apart_from_the_lost_one(tmp_path, fiel
     runs = repeated([run_of("a", ohio=3.2, japan=0.7), run_of("b", ohio=1.0, japan=1.5)])
     page, export, brief, tables, comparison = shown_everywhere(write_results(tmp_path, runs))
     for text in (page, brief, tables):
-        assert re.search(r"surviving regions, a is disrupted least.*700 ms.*; in ohio \(lost\), b is disrupted", text)
+        assert re.search(r"surviving regions, a is disrupted least; in ohio \(lost\), b is disrupted", text)
     assert "surviving regions, the first is disrupted less; in ohio (lost), the second is" in comparison
     assert export.count("'region_lost': True") == export.count("'region_lost': False") == 4
 
@@ -508,10 +524,43 @@ async def test_under_a_slowdown_of_any_size_the_faster_target_leads(tmp_path, de
     view = await simulate(
         tmp_path, ["multipaxos", "epaxos"], 3, cluster={"topology": "wan3"}, load=load, faults=[fault]
     )
-    faster, slower = sorted(view.points, key=lambda point: sum(run.summary.mean_ms for run in point.runs))
-    sentence = headline(view)
-    assert "mean latency" in sentence
-    assert sentence.index(faster.deployment.protocol) < sentence.index(slower.deployment.protocol)
+    faster, _ = sorted(view.points, key=lambda point: sum(run.summary.mean_ms for run in point.runs))
+    assert headline(view) in {
+        f"{faster.deployment.protocol} leads in mean latency.",
+        "No clear winner in mean latency.",
+    }
+
+
+SLOWDOWNS = [
+    pytest.param(kind, loop, delay_ms, marks=[pytest.mark.slow] * ((kind, loop) != ("slow", "open") or delay_ms != 20))
+    for kind in ("slow", "slow-disk")
+    for loop in ("open", "closed")
+    for delay_ms in (20, 50, 100, 240, 260, 500, 1000, 2000)
+]
+
+
+@pytest.mark.parametrize("with_kill", [False, True])
+@pytest.mark.parametrize(("kind", "loop", "delay_ms"), SLOWDOWNS)
+async def test_of_one_target_before_and_after_a_planted_slowdown_the_slower_never_leads(
+    tmp_path, kind, loop, delay_ms, with_kill
+):
+    """Both sides have the same faults on record, so nothing but their figures tells the report which is slower."""
+    load = {"loop": loop, "seconds": 4.0, "warm_up_s": 0.5} | ({"rate": 20} if loop == "open" else {"in_flight": 3})
+    sides, kill = [], [{"at_s": 1.0, "kind": "kill", "replica": 3, "for_s": 1.0}] * with_kill
+    for label, planted_ms in (("before", 0.001), ("after", delay_ms)):
+        planted = [
+            {"at_s": 1.0, "kind": kind, "replica": each, "delay_ms": planted_ms, "for_s": 3.0} for each in (1, 2)
+        ]
+        target = {"protocol": "multipaxos", "label": label}
+        view = await simulate(
+            tmp_path / label, [target], 2, cluster={"topology": "wan3"}, load=load, faults=kill + planted
+        )
+        sides += view.points
+    for run in (run for point in sides for run in point.runs) if with_kill else ():
+        run.faults = [fault for fault in run.faults if fault.kind == "kill"]  # as if the kill had caused the slowdown
+    sentence = headline(replace(view, points=sides))
+    assert not re.search("after (leads|is disrupted least)|equal within 5% in mean latency", sentence)
+    assert standing_rows(replace(view, points=sides))[-2][:2] == ("mean latency", "before")
 
 
 async def test_linearizable_read_modes_are_ranked_together_and_stale_reads_apart(tmp_path):
@@ -519,7 +568,8 @@ async def test_linearizable_read_modes_are_ranked_together_and_stale_reads_apart
     targets = [{"protocol": "raft", "label": mode, "cluster": {"consistency": mode}} for mode in modes]
     load = {"loop": "open", "rate": 30, "seconds": 1.0}
     view = await simulate(tmp_path, targets, workload="ycsb-b", cluster={"topology": "wan3"}, load=load)
-    assert re.fullmatch(r"[^(]*read-index.*log.*Not ranked: stale[^;]*", headline(view))
+    assert re.fullmatch(r"No clear winner in mean latency without repetitions. Not ranked: stale[^;]*", told(view))
+    assert {row[1] for row in standing_rows(view)} == {"log", "read-index"}
 
 
 async def test_a_search_for_saturation_quotes_no_load_that_broke_its_bound(tmp_path):
@@ -531,7 +581,7 @@ async def test_a_search_for_saturation_quotes_no_load_that_broke_its_bound(tmp_p
     assert view.values[:3] == [500, 700, 980]
     assert within.runs[0].summary.p99_ms <= 100 < beyond.runs[0].summary.p99_ms
     served = number(within.runs[0].summary.throughput)
-    assert f"with a 99th percentile of at most 100 ms, multipaxos had {served}–" in headline(view)
+    assert f"With a 99th percentile of at most 100 ms, multipaxos had {served}–" in headline(view)
 
 
 async def test_a_sweep_of_an_option_names_it_and_quotes_its_best_and_worst_value(tmp_path):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from bench.cli import bench
 from bench.load.measurements import LatencyCollector, Window, merge
-from bench.report.headlines import headline
+from bench.report.headlines import headline, remarks, standing_rows
 from bench.report.significance import MEAN_LATENCY, contrast
 from bench.report.views import ExperimentView, PointView
 from bench.results import FaultEvent, RunVerdict, read_results
@@ -54,7 +54,8 @@ def view_of(*runs):
 
 
 def said(*runs):
-    return headline(view_of(*runs))
+    view = view_of(*runs)
+    return " ".join([headline(view), *remarks(view)])
 
 
 @pytest.mark.parametrize("call_shares", [{}, CALLS])
@@ -70,24 +71,22 @@ def test_the_blocks_have_the_weighted_figures_of_their_run(call_shares, monkeypa
 @pytest.mark.parametrize("other_ms", [10, 30])
 def test_steady_blocks_show_neither_a_lead_nor_an_equality(simulated, other_ms):
     runs = [open_loop([ms] * 100, deployment={"simulated": simulated}) for ms in (10, other_ms)]
-    assert said(*runs).startswith("The lead is undecided without repetitions")
+    assert said(*runs).startswith("No clear winner in mean latency without repetitions")
 
 
 def test_a_mix_does_not_lead_by_lacking_its_slow_call():
     whole = open_loop([10, 500] * 50, (0, 1), call_shares=CALLS)
     view = view_of(open_loop([10] * 100, call_shares=CALLS), whole)
-    assert "undecided without longer runs" in headline(view)
+    assert "No clear winner in mean latency without longer runs" in headline(view)
     assert view.ratio_to_baseline(view.points[1], "mean latency") is None
     other_shares = open_loop([10, 10, 10, 500] * 50, (0, 0, 0, 1), call_shares=CALLS)
-    assert said(other_shares, whole).endswith("repetitions, with a mean latency of 59 ms for a and 59 ms for b.")
+    assert [row[2] for row in standing_rows(view_of(other_shares, whole))] == ["59 ms"] * 2
 
 
 @pytest.mark.parametrize(("step_ms", "drift"), [(-0.2, "falling"), (0.2, "rising"), (0.02, "")])
 def test_a_large_trend_is_marked_unless_a_fault_explains_it(step_ms, drift):
     view = view_of(run := open_loop([50 + step_ms * index for index in range(100)]))
-    assert (
-        (f"a (latency still {drift}" in headline(view)) == ("no steady state" in view.points[0].flags()) == bool(drift)
-    )
+    assert (f"a (latency still {drift}" in said(run)) == ("no steady state" in view.points[0].flags()) == bool(drift)
     run.faults = [FaultEvent(at_s=5.0, kind="kill")]
     assert not view.points[0].drift
 

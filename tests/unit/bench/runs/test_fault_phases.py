@@ -8,6 +8,9 @@ import tomli_w
 from click.testing import CliRunner
 
 from bench.cli import bench
+from bench.load.measurements import LatencyCollector, Window
+from bench.results import FaultEvent
+from bench.runs.fault_phases import measure_phases
 
 pytestmark = pytest.mark.heavy
 
@@ -51,3 +54,16 @@ def test_each_phase_has_the_throughput_and_latency_of_the_history(tmp_path, load
         assert phase["mean_ms"] == pytest.approx(fmean(1e3 * (b - a) for a, b in operations if first <= a < last))
     assert f"during {kind}" in result.output
     assert f"<td>after {kind}</td>" in (tmp_path / "results/report.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("fields", "names"),
+    [
+        ({"error": "there is no leader"}, ["before", "during pause"]),
+        ({"error": "healing failed", "applied": True}, ["before", "during kill", "during kill and pause"]),
+    ],
+)
+def test_only_a_fault_that_was_injected_has_a_phase(fields, names):
+    collector = LatencyCollector(Window(start=0.0, measured_from=0.0, measured_to=3.0, end=3.0), 1.0, open_loop=False)
+    faults = [FaultEvent(at_s=1.0, kind="kill", **fields), FaultEvent(at_s=2.0, kind="pause")]
+    assert [phase.name for phase in measure_phases([("", collector.finish())], faults, (0.0, 3.0), {})] == names

@@ -404,7 +404,7 @@ def test_a_pause_is_attributed_only_to_a_switch_that_completed_in_time(until_s, 
     run = RunResult(id="x", experiment="x", deployment=Deployment(target="synod", label="multipaxos"))
     run.faults = [FaultEvent(at_s=0.2, kind="switch", until_s=until_s)]
     plan = plan_with("raft", "2s switch raft").plans[0]
-    _summarize(plan, run, [SimpleNamespace(measured=collector.finish())], window, 0.0)
+    _summarize(plan, run, [SimpleNamespace(measured=collector.finish(), sessions=1)], window, 0.0)
     assert said in fault_lines(run)[0]
 
 

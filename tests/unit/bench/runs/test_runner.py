@@ -182,6 +182,7 @@ async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
         cluster=SimpleNamespace(layout=SimpleNamespace(places=[])),
         emulated_hosts=None,
         rpc="session",
+        capabilities=None,
         processes=dict,
         prepare=list,
         preloaded=list,
