@@ -118,7 +118,6 @@ def test_the_digest_of_real_replicas_covers_the_wire_format(monkeypatch, tmp_pat
 @pytest.mark.usefixtures("stored")
 def test_a_refusal_to_resume_names_the_option_that_differs():
     assert "load.seconds was 1.0, not 2.0" in invoke(RUN + "out --seconds 2").output
-    assert "synod bench compare" in invoke(RUN + "out --protocol epaxos").output
 
 
 @pytest.mark.heavy

@@ -49,7 +49,7 @@ def test_additions_run_in_new_interleaved_blocks_and_leave_the_stored_runs_alone
     run(tmp_path, "raft,multipaxos,n2paxos", 2)
     assert blocks_of(tmp_path) == blocks[1:]
     assert "cannot be lowered" in run(tmp_path, "raft,multipaxos,n2paxos", 1, status=2)
-    assert "name the earlier ones too" in run(tmp_path, "epaxos", 2, status=2)
+    assert "name the earlier ones too. `synod bench compare" in run(tmp_path, "epaxos", 2, status=2)
 
 
 @pytest.mark.parametrize(
