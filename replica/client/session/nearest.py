@@ -89,17 +89,16 @@ class NearestReplica:
             if ready := await self._poll(nearer):
                 await self._move(ready[0])
 
-    async def draw(self, current: str, equals: Sequence[str]) -> None:
-        """Move to a random one of ``equals`` that is ready, or stay if that is ``current``. A session draws once."""
-        if self._randomness is None:
-            return
-        for chosen in self._randomness.sample(equals, len(equals)):
+    async def draw(self, current: str, equals: Sequence[str]) -> bool:
+        """Use a random one of ``equals`` that is ready. Return False if none is, or if the session has drawn before."""
+        for chosen in self._randomness.sample(equals, len(equals)) if self._randomness is not None else ():
             status = None if chosen == current else await self._status_of(chosen)
             if chosen == current or (status is not None and status.ready):
                 self._randomness = None
                 if chosen != current:
                     await self._move(chosen)
-                return
+                return True
+        return False
 
     async def seek_by_round_trip(self, current: str, endpoints: Sequence[str]) -> None:
         """Move from ``current`` to a clearly nearer endpoint. Return once all are known not to be."""
@@ -130,10 +129,8 @@ class NearestReplica:
         seconds.update(zip(endpoints, measured, strict=True))
         logger.debug("round trips: %s", seconds)
         nearest = min(endpoints, key=seconds.__getitem__)
-        if self._randomness is not None:
-            await self.draw(current, equally_near({each: seconds[each] for each in endpoints}))
-            if self._randomness is None:
-                return
+        if await self.draw(current, equally_near({each: seconds[each] for each in endpoints})):
+            return
         if _is_nearer(seconds[nearest], seconds[current], self._tie_s):
             await self._move(nearest)
 
