@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from math import inf
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from replica.client.arguments import as_bool, as_callable, as_int, make_transaction
 from replica.client.coordination.expiring import ExpiryStore, commit_expiring, make_expiry_grant

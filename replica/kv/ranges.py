@@ -174,23 +174,31 @@ def changed_since(history: History, first: bytes, last: bytes, revision: int) ->
 
     It reads the change log or the interval, whichever is shorter.
     """
-    index, now = history.index, history.revision
-    if now - revision > RECENT_CHANGES_MAX and revision >= index.since:
-        size = yield from count(history, first, last, now)
-        if size * SCANNED_KEYS_PER_COST < now - revision:
-            for span in _spans(first, last, system=False):
-                if (yield from index.deletions.any_after(*span, revision)):
-                    return True
-            scan = Scan(history, first, last, now)
-            while items := (yield from scan.items()):
-                if any(item.mod_revision > revision for item in items):
-                    return True
-            return False
-    skipped = 0
-    while revision < now:
-        writes, revision, skipped = history.changes_page(revision, skipped, now, CHANGES_PER_STEP)
+    now, after = history.revision, revision
+    size, read, skipped = None, 0, 0
+    while after < now:
+        # A revision may have any number of writes, so the log's length shows only while it is read.
+        if (writes_min := read + now - after) > CHANGES_PER_STEP and revision >= history.index.since:
+            if size is None:
+                size = yield from count(history, first, last, now)
+            if size * SCANNED_KEYS_PER_COST < writes_min:
+                return (yield from _has_newer_key(history, first, last, revision))
+        writes, after, skipped = history.changes_page(after, skipped, now, CHANGES_PER_STEP)
+        read += len(writes)
         yield history.meter.take()
         inside = [key for _, key in writes if first <= key and (not last or key < last)]  # spares a call for each
         if any(holds(first, last, key) for key in inside):
+            return True
+    return False
+
+
+def _has_newer_key(history: History, first: bytes, last: bytes, revision: int) -> Steps[bool]:
+    """Like `changed_since`, by reading the interval and its deletions."""
+    for span in _spans(first, last, system=False):
+        if (yield from history.index.deletions.any_after(*span, revision)):
+            return True
+    scan = Scan(history, first, last, history.revision)
+    while items := (yield from scan.items()):
+        if any(item.mod_revision > revision for item in items):
             return True
     return False

@@ -29,7 +29,9 @@ def from_argument(argument: str) -> bytes:
 def escape_bytes(content: bytes) -> str:
     """Encode bytes unambiguously as one printable line."""
     text = content.decode("utf-8", "surrogateescape")
-    return "".join(_character(character) for character in text)
+    if text.isprintable():
+        return text.replace("\\", "\\\\")
+    return "".join(map(_character, text))
 
 
 def _character(character: str) -> str:

@@ -242,13 +242,14 @@ def range_(
         if only_count:
             click.echo(sum(1 for _ in pages))
             return
-        for found in pages:
+        while page := pages.page():  # one write for each, because `click.echo` flushes
             if as_json:
-                click.echo(json.dumps(item(found, keys_only=keys_only)))
+                lines = [json.dumps(item(found, keys_only=keys_only)) for found in page]
+            elif keys_only:
+                lines = [escape_bytes(found.key) for found in page]
             else:
-                click.echo(
-                    escape_bytes(found.key) if keys_only else f"{escape_bytes(found.key)}\t{escape_bytes(found.value)}"
-                )
+                lines = [f"{escape_bytes(found.key)}\t{escape_bytes(found.value)}" for found in page]
+            click.echo("\n".join(lines), color=True)  # nothing needs to be stripped: escape sequences are escaped
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

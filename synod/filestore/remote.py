@@ -157,7 +157,8 @@ def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     """Return a location and all that is below it, by full name."""
     system, top = _resolve(source)
     try:
-        found = source.retry(lambda: system.find(top, withdirs=directories, detail=True))
+        found = _list_s3_objects(source) if "s3" in system.protocol and not directories else {}
+        found = found or source.retry(lambda: system.find(top, withdirs=directories, detail=True))
         if not isinstance(found, dict):  # adlfs ignores `detail` for a file
             return {top: stat(source)}
     except NoData:
@@ -165,6 +166,22 @@ def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     if not found and source.console is None and source.uri.startswith(_UNCHECKED_BUCKETS):
         require_bucket(source)
     return {name: info for name, info in found.items() if not top or f"{name}/".startswith(f"{top}/")}
+
+
+def _list_s3_objects(source: Source) -> dict[str, Info]:
+    """List the objects below a directory. s3fs's ``find`` takes quadratic time in the number of sibling directories."""
+    system, top = _resolve(source)
+    bucket, _, directory = top.partition("/")
+    found: dict[str, Info] = {}
+    request = {"Bucket": bucket, "Prefix": directory and f"{directory}/", **system.req_kw}
+    while True:
+        page = source.retry(lambda: system.call_s3("list_objects_v2", **request))
+        for each in page.get("Contents", ()):
+            name = f"{bucket}/{each['Key']}"
+            found[name] = each | {"name": name, "type": "file", "size": each["Size"]}
+        if not page.get("IsTruncated"):
+            return found
+        request["ContinuationToken"] = page["NextContinuationToken"]
 
 
 def _write(target: Source, write: Callable[[Any, str], object]) -> None:

@@ -555,6 +555,17 @@ def test_a_key_that_one_transaction_creates_and_deletes_counts_as_a_change_howev
             replica.do(Put(b"z", b""))
 
 
+def test_a_small_interval_is_checked_without_reading_a_few_large_revisions(monkeypatch):
+    replica, _ = filled(1)
+    before, history, pages = replica.machine.revision, replica.machine.history, []
+    for revision in range(50):
+        replica.one(Transaction((), tuple(Put(b"other/%d/%d" % (revision, key), b"") for key in range(200))))
+    read_page = type(history).changes_page
+    monkeypatch.setattr(type(history), "changes_page", lambda *given: pages.append(1) or read_page(*given))
+    assert replica.one(Transaction((Unchanged(b"k/", b"k0", before),), ())).succeeded
+    assert len(pages) == 1
+
+
 def test_a_delete_beyond_two_limits_is_refused_for_the_one_that_it_reaches_first(monkeypatch):
     """As earlier releases do: the refusal decides whether the rest of the batch is executed."""
     monkeypatch.setattr(evaluation, "DELETE_RANGE_KEYS_MAX", 20)
