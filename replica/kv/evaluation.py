@@ -190,7 +190,7 @@ class Evaluation(OperationChecks):
                 result = self._point(operation)
             if self._near_limit:
                 yield from self._check_lease_limits()
-            if history.quotas.records and self._draft and not self._has_headroom(operation):
+            if history.quotas.records and not history.quotas.has_headroom_for(self._draft, operation):
                 yield from self._check_quotas(operation if type(operation) is ReclaimingTransaction else None)
         except OperationFailed as failure:
             return Failed(history.revision, failure.code, failure.message, failure.detail)
@@ -559,19 +559,6 @@ class Evaluation(OperationChecks):
         raise OperationFailed(Failure.LEASES_FULL, f"{problem}; nothing was changed")
 
     # -------------------------------------------------------------------------------------------------------- quotas
-
-    def _has_headroom(self, operation: object) -> bool:
-        """Return True if the draft surely fits its quotas."""
-        quotas = self._history.quotas
-        if type(operation) is ReclaimingTransaction:
-            quotas.note_lowest_usage()
-            self._history.meter.records += len(quotas.records) // SCANNED_KEYS_PER_COST
-        keys, size = [], 0
-        for key, item in self._draft.items():
-            if item is not None:
-                keys.append(key)
-                size += len(key) + len(item.value)
-        return not keys or quotas.has_headroom(keys, size)
 
     def _check_quotas(self, reclaiming: ReclaimingTransaction | None) -> Steps[None]:
         """Check the draft's net growth. Its deletions are looked up only as long as its puts do not fit."""

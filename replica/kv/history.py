@@ -258,8 +258,10 @@ class History:
         for key, value in dict(zip(puts.keys, puts.values, strict=True)).items():
             if earlier := plain[key]:
                 growth = len(value) - len(earlier[-1])
+            elif (version := cache[key][-1])[2] and type(old := version[4]) is bytes:
+                growth = len(value) - len(old)
             else:
-                growth = len(key) + len(value) - _size_of(key, cache[key][-1])
+                growth = len(key) + len(value) - _size_of(key, version)
             if growth:
                 charge(key, growth)
 
@@ -356,10 +358,13 @@ class History:
             versions = self._versions(key)
             self._plain.pop(key, None)
         self._pending[key] = versions
-        _, _, existed, leased, _ = versions[-1]
+        _, _, existed, leased, old = versions[-1]
         if self.quotas.records:
-            size = 0 if item is None else len(key) + len(item.value)
-            if growth := size - _size_of(key, versions[-1]):
+            if item is not None and existed and type(old) is bytes:  # the usual case needs no call of `_size_of`
+                growth = len(item.value) - len(old)
+            else:
+                growth = (0 if item is None else len(key) + len(item.value)) - _size_of(key, versions[-1])
+            if growth:
                 self.quotas.charge(key, growth)
         if item is None:
             versions.append((revision, 0, 0, 0, b""))

@@ -25,7 +25,7 @@ import msgspec
 
 from .auth.records import ALL_KEYS, PROTECTED_PREFIX, KeyRanges
 from .layout import META, decode_record
-from .operations import QUOTAS_MAX, SYSTEM_PREFIX, Quota, ReclaimingTransaction, prefix_end
+from .operations import QUOTAS_MAX, SYSTEM_PREFIX, KeyValue, Quota, ReclaimingTransaction, prefix_end
 from .store import Reader, Store
 
 KEY: Final = b"quotas"
@@ -174,6 +174,21 @@ class Quotas:
         self._headroom -= size
         return self._headroom >= 0 and (self._roomy_keys is ALL_KEYS or self._roomy_keys.contains_all(keys))
 
+    def has_headroom_for(self, draft: Mapping[bytes, KeyValue | None], operation: object) -> bool:
+        """Like `has_headroom`, for an operation's write set."""
+        size = 0
+        for item in draft.values():
+            if item is not None:
+                size += len(item.key) + len(item.value)
+        if not size:
+            return True
+        if type(operation) is ReclaimingTransaction:
+            self._note_lowest_usage()
+        if size <= self._headroom and self._roomy_keys is ALL_KEYS:  # the usual case needs no list of the keys
+            self._headroom -= size
+            return True
+        return self.has_headroom([key for key, item in draft.items() if item is not None], size)
+
     def _measure_headroom(self) -> None:
         self._charge_deferred()
         self._headroom = HEADROOM_BYTES_MAX
@@ -194,7 +209,7 @@ class Quotas:
                 growth[record] = growth.get(record, 0) + size
         return growth
 
-    def note_lowest_usage(self) -> None:
+    def _note_lowest_usage(self) -> None:
         """Lower each quota's ``lowest_bytes``. Only a `ReclaimingTransaction` raises a usage that is above its limit,
         so a call before each of those sees every low point.
         """
