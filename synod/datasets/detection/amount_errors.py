@@ -46,9 +46,8 @@ MINUTES_MIN: Final = 12
 def score_amounts(amounts: Amounts) -> tuple[Floats, Bits]:
     """Return each cell's score, and whether it may have caused an unusual residual, as (rows, columns)."""
     scores, is_unusual = np.zeros(amounts.logs.shape), np.zeros(amounts.logs.shape, dtype=bool)
-    related = np.eye(amounts.logs.shape[1])
+    related = amounts.related
     for k, fit in amounts.fits.items():
-        related[k, fit.model.predictors] = related[fit.model.predictors, k] = 1
         if _may_be_codes(amounts, k) or _are_times_of_day(amounts.numbers[:, k]):
             continue
         is_unusual[:, k] = np.abs(fit.residuals) > fit.ordinary

@@ -7,6 +7,7 @@ differences of logarithms, so that they mean the same for small and large amount
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 import numpy as np
@@ -118,6 +119,14 @@ class Amounts:
             for k, fit in self._fit_all(self.sample[~is_doubtful]).items():
                 if k in self.fits and BETTER_FACTOR * fit.cost < self.fits[k].cost:
                     self.fits[k] = fit
+
+    @cached_property
+    def related(self) -> Floats:
+        """1 for each pair of columns of which one predicts the other, and on the diagonal; otherwise 0."""
+        related = np.eye(self.logs.shape[1])
+        for k, fit in self.fits.items():
+            related[k, fit.model.predictors] = related[fit.model.predictors, k] = 1
+        return related
 
     def _fit_all(self, rows: Ints) -> dict[int, Fit]:
         if np.isnan(self.numbers[rows]).all(axis=0).any():

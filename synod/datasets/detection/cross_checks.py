@@ -6,7 +6,7 @@ hide the amounts in another unit.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -40,17 +40,21 @@ class _Suspects(NamedTuple):
     offsets: Iterable[Floats] = ()
     """By how much each cell misses its prediction, in any number of measures."""
     odds: float = SOUND_ODDS
+    related: Sequence[int] = ()
+    """The columns whose errors would make this one's cells miss their predictions."""
 
-    def weigh(self, labels: Labels) -> Floats:
-        """Return the scores, given the labels.
+    def weigh(self, labels: Labels, is_flagged: Bits) -> Floats:
+        """Return the scores, given the labels and the cells that other stages flag, as (columns, rows).
 
         A labelled cell of a correct row clears those that miss by just as much: they have the same fee or discount.
+        A doubtful cell is cleared too if a related cell of its row is flagged already.
         """
         scores = weigh_by_labels(self.scores, self.place, labels, self.odds)
         right = np.setdiff1d(labels.rows[labels.columns == self.place], labels.rows[labels.wrong > 0])
         for offsets in self.offsets:
             scores = np.where(np.isin(offsets, offsets[right]), 0, scores)
-        return scores
+        is_explained = is_flagged[list(self.related)].any(axis=0) & (self.scores < CLEAR_SCORE)
+        return np.where(is_explained, 0, scores)
 
 
 class CrossChecks:
@@ -65,11 +69,13 @@ class CrossChecks:
         found = chain(_check_amounts(table, is_anomalous), _check_texts(table))
         self._suspects += [each for each in found if each.scores.any()]
 
-    def apply(self, labels: Labels, predictions: Predictions) -> None:
+    def apply(self, labels: Labels, predictions: Predictions, threshold: float) -> None:
         """Raise the scores of the suspects, and suggest categories."""
         probabilities = predictions.probabilities
+        is_flagged = probabilities >= threshold
         for suspects in self._suspects:
-            probabilities[suspects.place] = np.maximum(probabilities[suspects.place], suspects.weigh(labels))
+            scores = suspects.weigh(labels, is_flagged)
+            probabilities[suspects.place] = np.maximum(probabilities[suspects.place], scores)
         for place, each in self._categories.items():
             predictions.suggest(place, each.suggested)
 
@@ -88,11 +94,12 @@ def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
         scores, is_unusual = score_amounts(amounts)
         for at in amounts.fits:
             place, offsets = int(group[at]), amounts.offsets(at)
-            yield _Suspects(place, scores[:, at].copy(), offsets)
+            related = [int(group[k]) for k in np.flatnonzero(amounts.related[at]) if k != at]
+            yield _Suspects(place, scores[:, at].copy(), offsets, related=related)
             # Labels of other errors make the classifier drop its anomalies, most of which are indeed correct.
             # Those that the regression doubts too are kept, if clear errors or labels show that the column has wrong
             # amounts. Otherwise, or if they outnumber the clear errors, they are its long tail.
             is_clear = scores[:, at] >= CLEAR_SCORE
             is_doubted = is_unusual[:, at] & is_anomalous[place] & ~is_clear
             odds = SOUND_ODDS if is_clear.sum() >= max(CLEAR_CELLS_MIN, is_doubted.sum()) else UNPROVEN_ODDS
-            yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, np.where(is_doubted, offsets, np.nan), odds)
+            yield _Suspects(place, DOUBTFUL_SCORE * is_doubted, np.where(is_doubted, offsets, np.nan), odds, related)

@@ -142,8 +142,8 @@ class Detector:
             if explained.sum() >= FOLDS:  # with fewer, cross-validation could not reject what is learned from them
                 self._generalize(substitutions, general, predictions, held_out, settings)
         self._signals.apply(general, held_out, predictions, THRESHOLD)
-        self._cross_checks.apply(labels, predictions)
         flag_outliers(table, labels, predictions)
+        self._cross_checks.apply(labels, predictions, THRESHOLD)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True

@@ -43,7 +43,7 @@ def check(table, labels=()):
     """Return the cells that the checks flag by themselves, as (columns, rows)."""
     table = Table.of(table)
     predictions = Predictions(table, np.zeros((len(table.columns), table.rows)))
-    CrossChecks(table, predictions.prior > 0).apply(Labels.from_cells(labels), predictions)
+    CrossChecks(table, predictions.prior > 0).apply(Labels.from_cells(labels), predictions, 0.5)
     assert np.isfinite(predictions.probabilities).all()
     return predictions.probabilities >= 0.5
 
@@ -170,6 +170,12 @@ def test_one_row_that_is_labelled_right_clears_those_with_the_same_surcharge():
     assert found[2, 10:16].all()
 
 
+def test_a_doubtful_amount_is_cleared_by_a_flagged_cell_that_explains_its_row():
+    suspects = cross_checks._Suspects(0, np.array([0.55, 0.55, 0.55, 0.85]), related=[1])
+    is_flagged = np.array([[0, 0, 0, 0], [1, 0, 0, 1], [0, 1, 0, 0]], dtype=bool)
+    assert suspects.weigh(Labels.from_cells([]), is_flagged).tolist() == [0, 0.55, 0.55, 0.85]
+
+
 def test_wide_tables_are_checked_in_groups(monkeypatch):
     monkeypatch.setattr(cross_checks, "GROUP_COLUMNS", 5)
     table = invoices(seed=1) | {f"{name}2": cells for name, cells in invoices(seed=2).items()}
@@ -190,7 +196,7 @@ def test_a_long_tail_that_the_classifier_doubts_too_is_flagged_only_once_a_label
 
     def flagged(row, is_wrong):
         predictions, labels = Predictions(table, np.zeros((1, 600))), Labels.from_cells([(row, 0, is_wrong, None)])
-        CrossChecks(table, np.ones((1, 600), dtype=bool)).apply(labels, predictions)
+        CrossChecks(table, np.ones((1, 600), dtype=bool)).apply(labels, predictions, 0.5)
         return predictions.probabilities[0] >= 0.5
 
     assert flagged(0, False).sum() == check(table).sum() < is_unusual.sum()
@@ -285,7 +291,7 @@ def test_labels_keep_an_anomalous_amount_whose_row_lacks_a_part():
     columns["goods"][0], is_anomalous[2, 0] = np.nan, True
     table = Table.of(columns)
     predictions = Predictions(table, np.zeros((5, 600)))
-    CrossChecks(table, is_anomalous).apply(Labels.from_cells([(50, 2, False, None)]), predictions)
+    CrossChecks(table, is_anomalous).apply(Labels.from_cells([(50, 2, False, None)]), predictions, 0.5)
     assert np.flatnonzero(predictions.probabilities[2] >= 0.5).tolist() == list(range(10))
 
 
@@ -295,7 +301,7 @@ def with_anomaly(columns, place, row, labels):
     predictions = Predictions(table, np.zeros((len(table.columns), table.rows)))
     is_anomalous = predictions.prior > 0
     is_anomalous[place, row] = True
-    CrossChecks(table, is_anomalous).apply(Labels.from_cells(labels), predictions)
+    CrossChecks(table, is_anomalous).apply(Labels.from_cells(labels), predictions, 0.5)
     return predictions.probabilities >= 0.5
 
 
