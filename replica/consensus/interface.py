@@ -88,6 +88,7 @@ import msgspec
 
 from .links import LinkHealth, unmeasured_links
 from .notices import ElectionNotice
+from .simulation_spec import SimulationSpec
 
 ReplicaId: TypeAlias = int
 """A replica's id, 1 or greater. Never reused, even after the replica is removed."""
@@ -799,6 +800,8 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The feature level that a cluster must have reached before it accepts an option, for options added later."""
     weaknesses: Callable[[Any], list[str]] | None = None
     """Returns a warning for each of the parsed options that weakens a guarantee. None if no option does."""
+    simulation: SimulationSpec | None = None
+    """What the simulator varies, assumes and checks. None means the defaults, with three replicas."""
 
     def offers(self, options: Any) -> Capabilities:
         """Return the capabilities of a cluster with these options."""

@@ -82,12 +82,6 @@ def find_protocol(name: str) -> ProtocolSpec:
     return _checked(found, name)
 
 
-def is_built_in(spec: ProtocolSpec) -> bool:
-    """Return True for the specification of a built-in protocol, and False for a changed copy of one."""
-    module, _, attribute = BUILT_IN.get(spec.name, "").partition(":")
-    return bool(module) and getattr(importlib.import_module(module), attribute) is spec
-
-
 def _references() -> dict[str, set[str]]:
     references = {name: {value} for name, value in BUILT_IN.items()}
     for entry_point in entry_points(group=GROUP):

@@ -5,11 +5,13 @@ This package is public API for protocol authors. It may import `replica.consensu
 never imports the node, the transport, the client, asyncio, lmdb or grpc.
 """
 
+from replica.consensus.simulation_spec import SimulationSpec
 from replica.simulation.controls import Controls
 from replica.simulation.faults.scenarios import Fault
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.plan import PROFILES, FaultProfile, Plan
 from replica.simulation.runner import Report, Simulation, SimulationFailure, plan_of, run
+from replica.simulation.story import Story
 from replica.simulation.violation import Violation
 
 __all__ = [
@@ -25,4 +27,6 @@ __all__ = [
     "Controls",
     "InvariantChecker",
     "Simulation",
+    "SimulationSpec",
+    "Story",
 ]

@@ -26,7 +26,7 @@ from replica.simulation.controls import Controls
 from replica.simulation.environment.network import Network
 from replica.simulation.environment.world import World
 from replica.simulation.faults.switches import decode_switch
-from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.base import InvariantChecker, bind
 from replica.simulation.invariants.by_epoch import EpochCheckers
 from replica.simulation.invariants.registry import create_default_checker
 from replica.simulation.oracles.base import Oracle
@@ -73,11 +73,14 @@ class Cluster:
         self.world = World(plan.seed, readable=readable)
         self.network = Network(self.world, plan.links, plan.client_links, spread=plan.spread)
         switched = [decode_switch(fault.detail)[0] for fault in plan.faults if fault.kind == "switch"]
-        further = {name: find_protocol(name) for name in (*plan.protocols, *switched) if name != spec.name}
-        self.protocols = ProtocolCatalog({**further, **(others or {}), spec.name: spec})
+        tested = plan.name_of(spec)
+        further = {
+            name: find_protocol(name) for name in (*plan.protocols, *switched) if name not in {tested, spec.name}
+        }
+        self.protocols = ProtocolCatalog({**further, **(others or {}), spec.name: spec, tested: spec})
         self.spec = spec
         self.controls = controls or Controls()
-        self.witness = witness or create_default_checker(spec)
+        self.witness = bind(witness or create_default_checker(spec), spec)
         self.history: list[ClientOperation] = []
         self.healed = False
         self.draw: random.Random = self.world.generator("operator")
@@ -126,7 +129,7 @@ class Cluster:
         if capabilities.registers:
             return RegisterOracle(self.world, self.configuration, self.witness)
         if capabilities.total_order:
-            checkers = EpochCheckers(self.spec.name, self.witness, self.protocols.find)
+            checkers = EpochCheckers(self.plan.name_of(self.spec), self.witness, self.protocols.find)
             return TotalOrderOracle(
                 self.world,
                 self.configuration,
@@ -312,6 +315,7 @@ class Cluster:
         proposer = self.find_leader() or next((host for host in self.members() if host.up), None)
         if proposer is None or self.rival is not None or self.healed:
             return False
+        name = self.plan.name_of(self.spec) if name == self.spec.name else name
         spec = self.protocols.find(name)
         voters = {host.replica for host in self.members() if host.up and host.disk.admitted and not host.doomed}
         try:

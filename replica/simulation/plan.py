@@ -7,16 +7,19 @@ run can be repeated with some of its faults removed.
 
 from __future__ import annotations
 
+import math
 import random
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from replica.consensus.interface import Configuration, Member, Options, ProtocolSpec, ReplicaId, parse_options
-from replica.consensus.registry import find_protocol, is_built_in
+from replica.consensus.registry import find_protocol
+from replica.consensus.simulation_spec import COMMON_VALUES, FINE_VALUES, election_timeout
 from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
+from replica.simulation.declarations import declaration_of, draw_options, drift_bound, extreme_rates, is_weakened
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.emphasis import draw_named
 from replica.simulation.faults.moves import MOVE_KINDS, draw_moves
@@ -29,7 +32,7 @@ from replica.simulation.faults.scenarios import (
     expired_lease,
     log_uniform,
 )
-from replica.simulation.faults.switches import SWITCHABLE, draw_specific_options, draw_switches
+from replica.simulation.faults.switches import draw_switches
 from replica.simulation.search.schedule import SearchPlan
 from replica.simulation.server.profile import HostProfile
 from replica.simulation.workload.client import OUTSTANDING_MAX, ClientProfile
@@ -39,8 +42,10 @@ SURVIVABLE_PARTITIONS: Final = ("isolate", "deaf", "mute", "chain", "hub", "one 
 leader.
 """
 
-VARIANTS: Final = {"multipaxos": ("fpaxos", "multipaxos"), "raft": ("multipaxos", "raft", "raft")}
-"""For each protocol, the protocols that the replacement of a member may also switch to."""
+ALIAS: Final = "tested"
+"""The name under which a protocol with a `SimulationSpec` runs. Messages and records contain the name, so with its own
+a renamed copy would run differently.
+"""
 
 FAULTS_MIN: Final = 6
 """Minimum number of faults in a plan. Some may find no target."""
@@ -50,8 +55,8 @@ BACKGROUND_SHARE: Final = 0.15
 
 SLOW_LINKS_SHARE: Final = 0.3
 
-SEARCH_ACTIONS: Final = 7
-"""The budget of the schedule search, for each client operation. It adds less than half to a run's CPU time."""
+SEARCH_ACTIONS: Final = 18
+"""The budget of the schedule search, for each client operation. It takes about half of a run's CPU time."""
 
 SHORT_SEARCH_ACTIONS: Final = 5
 """The same for the shorter runs without lasting faults."""
@@ -104,6 +109,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The number of replicas for which it was drawn; 0 in the plans of 0.6.0 and earlier."""
     search: SearchPlan | None = None
     """The schedule search that follows the run (`replica.simulation.search`); None for none."""
+    alias: str = ""
+    """The name of the protocol under test in configurations and switches; empty for its own."""
+
+    def name_of(self, spec: ProtocolSpec) -> str:
+        """Return the name under which the protocol under test runs."""
+        return self.alias or spec.name
 
     def member(self, replica: ReplicaId) -> Member:
         """Return the member with an id, in its region."""
@@ -112,7 +123,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     def first_configuration(self, spec: ProtocolSpec, replicas: int) -> Configuration:
         """Return the configuration with which a cluster starts."""
-        return Configuration(1, tuple(map(self.member, range(1, replicas + 1))), spec.name, self.options)
+        return Configuration(1, tuple(map(self.member, range(1, replicas + 1))), self.name_of(spec), self.options)
 
     def fault_digest(self) -> str:
         """Return a digest of the faults, links and clock rates, which saving and loading the plan preserves."""
@@ -157,8 +168,8 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     other. They provoke a bug that random plans reach only rarely.
     """
     slow_links: bool = False
-    """Every plan ends with a large value on slow links. Otherwise `SLOW_LINKS_SHARE` of a built-in protocol's plans do,
-    with ``network`` and ``endurance``. A plug-in must ask for it, because it need not use `Context.links`.
+    """Every plan ends with a large value on slow links. Otherwise `SLOW_LINKS_SHARE` of the plans do, with ``network``
+    and ``endurance``, if the protocol declares `SimulationSpec.slow_links`.
     """
     hints: bool = False
     """Replicas get true and false hints about who is dead, and who should lead a new epoch."""
@@ -166,6 +177,11 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Share of the plans that end with messages of earlier ballots. Requires ``network`` and ``partitions``."""
     search: bool = True
     """The schedule search, for a linearizable protocol. Requires ``network`` and ``partitions``."""
+
+    def fitted_to(self, spec: ProtocolSpec) -> FaultProfile:
+        """Return the profile without the faults that the protocol declares that it cannot survive."""
+        fixed_leader = declaration_of(spec).fixed_leader
+        return msgspec.structs.replace(self, losses=False, endurance=False) if fixed_leader else self
 
 
 PROFILES: Final = {
@@ -192,60 +208,9 @@ PROFILES: Final = {
     "sessions": FaultProfile(raised_level=1.0, moves=0.0),
 }
 
-_OPTION_SWARM: Final[dict[str, tuple[Any, ...]]] = {
-    "batch_max": (1, 1, 4, 64, 4096),
-    "window_slots": (1, 3, 16, 1024, 1024),
-    "tail_slots": (0, 2, 10, 50),
-    "chunk_bytes_max": (1, 100, 1000, 1 << 20),
-    "queue_max": (16, 16384, 16384),
-}
-"""Values drawn for options of these names, if a protocol has them. They are low enough for the limits to be hit."""
-
-_MOVES_SWARM: Final[dict[str, tuple[Any, ...]]] = {
-    "batch_max": (1, 1, 4, 4096),
-    "window_slots": (3, 16, 1024, 1024),
-    "tail_slots": (0, 0, 2, 10),
-    "chunk_bytes_max": (1, 1, 100, 1 << 20),
-}
-"""The values for plans with moves: a few writes fill several slots and messages, so that a cut can separate them."""
-
-_PROTOCOL_SWARM: Final[dict[str, dict[str, tuple[Any, ...]]]] = {
-    "bodega": {"roster_lease_s": (0.3, 1.0, 1.0, 2.0), "vote_notices": (False, True)},
-    "chain": {"passing_max": (4, 16, 1024)},
-    "craq": {"passing_max": (4, 16, 1024)},
-    "dynamo": {"hints_max": (1, 1, 4, 16384)},
-    "epaxos": {
-        "window_instances": (4, 16, 128, 128),  # a window of 1 with batches of 1 is too slow for the liveness check
-        "tail_instances": (1, 2, 10, 50, 4096),
-        "tail_bytes_max": (0, 1000, 64 << 20, 64 << 20),
-        "recovery_s": (0.05, 0.2, 0.5, 0.5, 1.0),
-    },
-    "pigpaxos": {"relay_groups": (0, 1)},  # by default, three replicas use no relay
-    # Every operation is decided twice, in two of several logs. A window of 1, or one operation per catch-up message, is
-    # too slow for the liveness check.
-    "sdpaxos": {"chunk_bytes_max": (100, 1000, 1 << 20), "window_slots": (16, 1024, 1024)},
-    # As for EPaxos. Keys take a slot each here, and one log may have most of them.
-    "kpaxos": {"window_slots": (4, 16, 1024)},
-    "vpaxos": {"window_slots": (4, 16, 1024)},
-    "wankeeper": {"window_slots": (4, 16, 1024)},
-}
-"""Protocol-specific option values. They use a separate generator, so they do not affect the rest of a plan."""
-
-
-def election_timeout_of(spec: ProtocolSpec, options: Options) -> float:
-    """Return the protocol's election timeout in seconds, or 1.0 if it has no such option."""
-    names = ("election_timeout_max_s", "election_timeout_s")
-    defaults = {field.name: field.default for field in msgspec.structs.fields(spec.options)}
-    for name in names:
-        if name in options:
-            return float(options[name])
-        if name in defaults:
-            return float(defaults[name])
-    return 1.0
-
 
 def _has_slow_links(seed: int, spec: ProtocolSpec, faults: FaultProfile) -> bool:
-    by_default = faults.network and faults.endurance and is_built_in(spec)
+    by_default = faults.network and faults.endurance and declaration_of(spec).slow_links
     return faults.slow_links or (by_default and random.Random(f"{seed}/slow").random() < SLOW_LINKS_SHARE)
 
 
@@ -264,8 +229,13 @@ def draw_plan(
     operations: int = 500,
 ) -> Plan:
     """Generate the plan for a seed. ``operations`` is the total that the clients issue during the fault phase."""
-    fixed = options or {}
-    chosen, timeout = _draw_options(draw, seed, spec, fixed)
+    fixed, faults, declared = options or {}, faults.fitted_to(spec), declaration_of(spec)
+    chosen = draw_options(draw, spec, replicas, COMMON_VALUES, base={}, fixed=fixed)
+    chosen = draw_options(random.Random(f"{seed}/options"), spec, replicas, declared.options, base=chosen, fixed=fixed)
+    timeout = election_timeout(spec.options, chosen)
+    alias = "" if spec.simulation is None else ALIAS
+    may_switch = faults.switches and declared.successors and not why_not_switchable(spec)
+    successors = (*declared.successors, alias) if may_switch else ()
     chaos = timeout * draw.uniform(8.0, 18.0)
     clients = _clients(draw, timeout, chaos, operations)
     scheduling = random.Random(f"{seed}/scheduling")
@@ -292,7 +262,7 @@ def draw_plan(
         sessions_max=draw.choice((SESSIONS_MAX, SESSIONS_MAX, SESSIONS_MAX, 4, 8)),
         spread=draw.choice((0.0, 0.0, 1.0, 2.0)) if faults.network else 0.0,
         rivals=draw.choice((0.0, 0.5)),
-        protocols=draw.choice(((), VARIANTS.get(spec.name, ()))),
+        protocols=draw.choice(((), successors)),
         endurance=draw.choice(SURVIVABLE_PARTITIONS) if faults.endurance and draw.random() < 0.3 else "",
         lasting_faults=faults.endurance and faults.disks,
         slow_links=_has_slow_links(seed, spec, faults),
@@ -300,6 +270,7 @@ def draw_plan(
         transfers=faults.changes,
         hints=faults.hints,
         replicas=replicas,
+        alias=alias,
     )
     plan = _with_extra_faults(plan, spec, faults, fixed)
     own = random.Random(f"{seed}/level")
@@ -308,40 +279,25 @@ def draw_plan(
         plan = msgspec.structs.replace(
             plan, sessions_max=4, raise_level_at=own.uniform(0.0, 0.6) * chaos, raised_limits=limits
         )
-    if faults.clocks and ("roster_lease_s" in spec.options.__struct_fields__ or chosen.get("view_lease_s")):
-        drift = parse_options(spec, plan.options).lease_drift
-        plan = _with_bounded_drift(random.Random(f"{seed}/drift"), plan, drift)
-    return msgspec.structs.replace(plan, search=_plan_search(plan, spec, faults, operations))
+    if is_weakened(spec, plan.options):
+        plan = msgspec.structs.replace(plan, endurance="", lasting_faults=False, slow_links=faults.slow_links)
+    return msgspec.structs.replace(plan, search=_plan_search(plan, spec, faults, operations, fixed))
 
 
-def _plan_search(plan: Plan, spec: ProtocolSpec, faults: FaultProfile, operations: int) -> SearchPlan | None:
+def _plan_search(
+    plan: Plan, spec: ProtocolSpec, faults: FaultProfile, operations: int, fixed: Options
+) -> SearchPlan | None:
     if not (faults.search and faults.network and faults.partitions and spec.capabilities.linearizable):
         return None
+    actions = SEARCH_ACTIONS if faults.endurance else SHORT_SEARCH_ACTIONS
     return SearchPlan(
-        actions=(SEARCH_ACTIONS if faults.endurance else SHORT_SEARCH_ACTIONS) * operations,
+        actions=actions * operations,
+        varied=tuple(name for name in plan.options if name not in fixed) if spec.simulation else (),
+        seals=faults.changes and not why_not_switchable(spec),
         crashes=faults.crashes and spec.capabilities.crash_recovery,
         clocks=faults.clocks,
         drawn_with=plan.fault_digest(),
     )
-
-
-def _draw_options(draw: random.Random, seed: int, spec: ProtocolSpec, fixed: Options) -> tuple[Options, float]:
-    """Return the protocol's options and election timeout. Fixed options are drawn too, so later draws do not shift."""
-    chosen: Options = dict(fixed)
-    known = set(spec.options.__struct_fields__)
-    for name, values in _OPTION_SWARM.items():
-        value = draw.choice(values)
-        if name in known and name not in chosen:
-            chosen[name] = value
-    own_draw = random.Random(f"{seed}/options of {spec.name}")
-    for name, values in _PROTOCOL_SWARM.get(spec.name, {}).items():
-        value = own_draw.choice(values)
-        if name in known and name not in fixed:
-            chosen[name] = value
-    timeout = election_timeout_of(spec, chosen)
-    if "view_lease_s" in known and not any(name.endswith("_s") for name in chosen):  # it must fit the timeouts
-        chosen["view_lease_s"] = own_draw.choice((0.0, 0.0, 0.0, 0.3, 1.0, 2.0))
-    return chosen, timeout
 
 
 def _with_extra_faults(plan: Plan, spec: ProtocolSpec, faults: FaultProfile, fixed: Options) -> Plan:
@@ -360,23 +316,29 @@ def _with_extra_faults(plan: Plan, spec: ProtocolSpec, faults: FaultProfile, fix
     if is_disruptive and own.random() < faults.moves:
         plan = _with_moves(own, plan, spec, faults, fixed)
         extra = [fault for fault in extra if own.random() < 2 * BACKGROUND_SHARE]
-    elif is_disruptive and plan.options.get("lease_s"):
+    elif is_disruptive and "lease" in spec.offers(parse_options(spec, plan.options)).reads:
         own = random.Random(f"{seed}/leases")
         extra += [fault for _ in range(2) for fault in expired_lease(own, timeout, own.uniform(0.1, 0.8) * chaos)]
-    if faults.changes and not why_not_switchable(spec):
-        extra += _draw_switches(random.Random(f"{seed}/switches"), plan, spec, faults, fixed)
     own = random.Random(f"{seed}/emphasis")
     for index, name in enumerate(faults.emphasis):
         share = (index + own.random() / 2) / len(faults.emphasis)
         extra += draw_named(own, name, timeout, chaos * (0.15 + 0.75 * share))
+    plan = _with_faults(plan, extra)
+    if faults.clocks and (drift := drift_bound(spec, plan.options)) is not None:
+        plan = _with_bounded_drift(random.Random(f"{seed}/drift"), plan, drift)
+    if faults.changes and not why_not_switchable(spec):
+        plan = _with_faults(plan, _draw_switches(random.Random(f"{seed}/switches"), plan, spec, faults, fixed))
+    return plan
+
+
+def _with_faults(plan: Plan, extra: list[Fault]) -> Plan:
     return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
 
 
 def _with_bounded_drift(draw: random.Random, plan: Plan, drift: float) -> Plan:
     """Return the plan with clocks that never jump, and whose rates differ by just under ``drift``."""
     replace = msgspec.structs.replace
-    slowest = (1 - 0.999 * min(max(drift, 0.0), 1.0)) ** 0.5
-    rates = (slowest, 1 / slowest)
+    rates = extreme_rates(drift)
     return replace(
         plan,
         clock_rates=tuple(draw.choice(rates) for _ in plan.clock_rates),
@@ -391,12 +353,9 @@ def _with_bounded_drift(draw: random.Random, plan: Plan, drift: float) -> Plan:
 def _with_moves(draw: random.Random, plan: Plan, spec: ProtocolSpec, faults: FaultProfile, fixed: Options) -> Plan:
     """Return the plan with moves, on a cluster that is calm enough to go through their steps."""
     replace, timeout = msgspec.structs.replace, plan.unit_s
-    swarm = _MOVES_SWARM | _PROTOCOL_SWARM.get(spec.name, {})
-    options = plan.options | {name: draw.choice(values) for name, values in swarm.items() if name in plan.options}
-    # The valid durations of a lease depend on the timeouts, and its safety on the clocks.
-    if draw.random() < 0.5 and spec.name == "raft" and not any(name.endswith("_s") for name in fixed):
-        options["lease_s"] = 0.3
-        faults = replace(faults, clocks=False)
+    declared = declaration_of(spec).options
+    fine = {name: values for name, values in FINE_VALUES.items() if name in plan.options and name not in declared}
+    options = draw_options(draw, spec, plan.replicas, fine, base=plan.options, fixed=fixed)
     allowed = {*_fault_rates(spec, faults), *MOVE_KINDS}
     if faults.changes and spec.capabilities.reconfiguration:
         allowed.add("replace")
@@ -411,7 +370,7 @@ def _with_moves(draw: random.Random, plan: Plan, spec: ProtocolSpec, faults: Fau
     frames = draw.random() < 0.5
     return replace(
         plan,
-        options=options | fixed,
+        options=options,
         faults=tuple(fault for fault in (*background, *steps) if fault.kind in allowed),
         links=replace(
             plan.links,
@@ -448,20 +407,37 @@ def _draw_switches(
     """Add switches among the built-in protocols and ``spec``, which keeps its ``fixed`` options, to some plans."""
     if draw.random() >= faults.switches:
         return []
-    others = [find_protocol(name) for name in SWITCHABLE if name != spec.name]
     # The liveness check allows no protocol longer timeouts than the one under test has.
-    targets = [spec, *(each for each in others if election_timeout_of(each, fixed) <= plan.unit_s)]
-    true_clocks = set(plan.clock_rates) == {1.0} and not any(each.kind.startswith("clock") for each in plan.faults)
+    others = {name: find_protocol(name) for name in declaration_of(spec).switches_to}
+    targets = {name: each for name, each in others.items() if election_timeout(each.options, fixed) <= plan.unit_s}
+    targets = {plan.name_of(spec): spec} | {name: each for name, each in targets.items() if name != plan.name_of(spec)}
+    drift = _drift_of(plan)
+    varied = {name for each in targets.values() for name in declaration_of(each).options}
 
-    def draw_options(target: ProtocolSpec) -> Options:
-        swarm = _OPTION_SWARM | _PROTOCOL_SWARM.get(target.name, {})
-        known = target.options.__struct_fields__
-        drawn: Options = {name: draw.choice(values) for name, values in swarm.items() if name in known}
-        if target.name in SWITCHABLE:
-            drawn |= draw_specific_options(draw, target, len(plan.hosts), leases=true_clocks)
-        return drawn | fixed if target is spec else drawn
+    def draw_for(name: str) -> Options:
+        target = targets[name]
 
-    return draw_switches(draw, targets, draw_options, timeout=plan.unit_s, chaos=plan.chaos_s, crashes=faults.crashes)
+        def is_safe(options: Options) -> bool:
+            bound = drift_bound(target, options)
+            is_exempt = is_weakened(spec, plan.options)  # the checks under lasting faults are then left out
+            return (bound is None or drift <= bound) and (is_exempt or not is_weakened(target, options))
+
+        # A switch keeps the options that it does not name, and those were drawn for another protocol.
+        defaults = msgspec.structs.fields(target.options)
+        base = {field.name: field.default for field in defaults if field.name in varied}
+        base, kept = (base | plan.options, fixed) if name == plan.name_of(spec) else (base, {})
+        values = {**COMMON_VALUES, **declaration_of(target).options}
+        return draw_options(draw, target, plan.replicas, values, base=base, fixed=kept, accepts=is_safe)
+
+    return draw_switches(draw, list(targets), draw_for, timeout=plan.unit_s, chaos=plan.chaos_s, crashes=faults.crashes)
+
+
+def _drift_of(plan: Plan) -> float:
+    """Return the largest relative drift between two of the plan's clocks, which is infinite if one jumps."""
+    if any(fault.kind == "clock jump" for fault in plan.faults):
+        return math.inf
+    rates = [1.0, *plan.clock_rates, *(fault.number for fault in plan.faults if fault.kind == "clock rate")]
+    return 1 - min(rates) / max(rates)
 
 
 def _draw_flips(draw: random.Random, timeout: float, chaos: float) -> list[Fault]:

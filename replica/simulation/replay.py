@@ -11,6 +11,7 @@ import shlex
 import traceback
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
+from importlib.util import find_spec
 from inspect import signature
 from pathlib import Path
 from typing import Any, Final
@@ -39,9 +40,10 @@ def with_planted_bugs(name: str, bugs: Sequence[str]) -> ProtocolSpec:
     spec = find_protocol(name)
     if not bugs:
         return spec
-    if name not in BUILT_IN or name == "null":
+    module_name = f"{BUILT_IN.get(name, '').partition(':')[0]}.planted"
+    if name not in BUILT_IN or find_spec(module_name) is None:
         raise ConfigurationError(f"protocol {name} has no planted bugs")
-    module = import_module(f"{BUILT_IN[name].partition(':')[0]}.planted")
+    module = import_module(module_name)
     # A module shared by two protocols takes the intended one as an argument.
     arguments = {"base": spec} if "base" in signature(module.planted).parameters else {}
     try:

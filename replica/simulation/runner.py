@@ -444,22 +444,29 @@ def run(
         search = ScheduleSearch(plan, spec, replicas, checker_factory(spec, witness))
     simulation = Simulation(plan, spec, replicas, controls=controls, readable=readable, witness=witness)
     simulation.world.trace.timeline = timeline
-    report = None
+    # A stored schedule comes first, so that the run cannot hide its failure behind another.
+    stored = search if plan.search is not None and plan.search.schedule is not None else None
+    searching = stored
     try:
+        if stored is not None:
+            stored.run()
+        searching = None
         report = simulation.run()
         if search is not None:
-            search.run()
+            searching = search
+            if stored is None:
+                search.run()
             report = msgspec.structs.replace(report, counters={**report.counters, **search.counters})
     except (Exception, SystemExit) as error:
         world, schedule, place = simulation.world, None, ""
-        if report is not None and search is not None:
-            schedule, place = search.execution.schedule, " of a schedule that the search found"
+        if searching is not None:
+            schedule, place = searching.execution.schedule, " of a schedule that the search found"
             place += "" if recorder is None else ", which the saved history does not cover"
             if timeline is not None:
                 timeline.clear()
             with suppress(Exception, SystemExit):  # the replay only records the trace
-                search.replay(schedule, readable=readable, timeline=timeline)
-            world = search.execution.world
+                searching.replay(schedule, readable=readable, timeline=timeline)
+            world = searching.execution.world
         replay = replay_command(
             seed,
             spec,

@@ -19,12 +19,14 @@ from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.registry import checker_factory
 from replica.simulation.plan import Plan
 from replica.simulation.runner import SimulationFailure, run
+from replica.simulation.search.reduction import ScheduleReducer
 from replica.simulation.search.runner import ScheduleSearch
-from replica.simulation.search.schedule import Schedule
-from replica.simulation.violation import check_of
 
 ATTEMPTS_MAX: Final = 400
 """Default limit on the runs that one minimisation may take."""
+
+SCHEDULES_PER_RUN: Final = 25
+"""The executions of a schedule that count as one run, since they take about as long."""
 
 
 class ShrinkResult(NamedTuple):
@@ -64,10 +66,14 @@ def shrink(
     if plan.search is not None and first.schedule is not None:
         search = ScheduleSearch(plan, spec, replicas, checker_factory(spec, witness() if witness else None))
         best, attempts = plan, 1
-        for schedule in islice(_shrink_schedule(search, first.schedule, first.check), attempts_max - 1):
-            best, attempts = replace(plan, search=replace(plan.search, schedule=schedule)), attempts + 1
-            if progress is not None:
-                progress(attempts, best)
+        schedules = ScheduleReducer(search, first.schedule, first.check).attempts()
+        for count, schedule in enumerate(islice(schedules, (attempts_max - 1) * SCHEDULES_PER_RUN)):
+            best = replace(plan, search=replace(plan.search, schedule=schedule))
+            if count % SCHEDULES_PER_RUN == 0:
+                attempts += 1
+                if progress is not None:
+                    progress(attempts, best)
+        best = replace(best, faults=())  # the schedule needs none of them
         return ShrinkResult(best, failure_of(best) or first, attempts)
     best, failure, attempts = replace(plan, search=None), first, 1
 
@@ -96,21 +102,6 @@ def shrink(
         while any(map(adopt_if_failing, _reductions(best))):
             pass
     return ShrinkResult(best, failure, attempts)
-
-
-def _shrink_schedule(search: ScheduleSearch, best: Schedule, check: str) -> Iterator[Schedule]:
-    """Remove ever smaller parts of a schedule, and yield the shortest one that fails ``check`` after each attempt."""
-    size = len(best.actions) // 2
-    while size:
-        before = best
-        for start in reversed(range(0, len(best.actions), size)):
-            try:
-                search.replay(replace(best, actions=best.actions[:start] + best.actions[start + size :]))
-            except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the protocol raises is a failure
-                if check_of(error) == check and len(search.execution.schedule.actions) < len(best.actions):
-                    best = search.execution.schedule
-            yield best
-        size = 1 if size == 1 and best is not before else size // 2
 
 
 def _reductions(plan: Plan) -> Iterator[Plan]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
-from replica.consensus.interface import Capabilities
-from replica.simulation.faults.switches import SWITCHABLE
+from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.switching import why_not_switchable
+from replica.simulation.declarations import declaration_of
 from replica.simulation.invariants.coverage import NOT_EVALUATED
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
@@ -61,53 +62,12 @@ _MULTI_REPLICA_PREFIXES: Final = (
 )
 """Prefixes of the counters that require more than one replica."""
 
-_DEFERRALS: Final = (
-    "applies deferred until the timer",
-    "events deferred until the timer",
-    "frames held by pacing",
-    "reads answered speculatively",
-)
 
-PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
-    "multipaxos": _DEFERRALS,
-    "raft": _DEFERRALS,
-    "abd": ("abd: reads_in_one_round", "abd: write_backs", "abd: writes", "abd: repeats"),
-    "bodega": ("bodega: local_reads", "bodega: fallback_reads", "bodega: roster_departures"),
-    "dynamo": ("dynamo: comparisons", "dynamo: differences", "dynamo: hints_sent", "dynamo: writes"),
-    "epaxos": (
-        "epaxos: fast",
-        "epaxos: slow",
-        "epaxos: entangled",
-        "epaxos: recoveries",
-        "epaxos: noops",
-        "epaxos: validations",
-        "epaxos: kept",
-        "epaxos: waits",
-        "snapshots requested",
-        "snapshots installed",
-    ),
-    "n2paxos": ("n2paxos: forwarded", "n2paxos: learned_slots"),
-    "sdpaxos": ("sdpaxos: filled", "sdpaxos: handed_home"),
-    "wpaxos": (
-        "wpaxos: owned",
-        "wpaxos: bundles",
-        "wpaxos: untied",
-        "wpaxos: steals",
-        "wpaxos: forwarded",
-        "wpaxos: offers",
-        "wpaxos: overtaken",
-        "wpaxos: rescues",
-        "wpaxos: images",
-        "wpaxos: noops",
-    ),
-}
-"""By protocol, the code paths that its safety depends on and that runs with crashes and partitions must cover. Most are
-the protocol's own `Status.counters`, prefixed with its name.
-"""
-
-
-def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, protocol: str = "") -> tuple[str, ...]:
-    """Return the counters that must be non-zero over many runs, including `PROTOCOL_COVERAGE` for ``protocol``."""
+def expected(
+    profile: FaultProfile, capabilities: Capabilities, replicas: int, spec: ProtocolSpec | None = None
+) -> tuple[str, ...]:
+    """Return the counters that must be non-zero over many runs, including those that ``spec`` declares."""
+    profile = profile if spec is None else profile.fitted_to(spec)
     names = list(_ALWAYS)
     if capabilities.exactly_once:
         names += _EXACTLY_ONCE
@@ -141,11 +101,16 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
         names += _CHANGES
         if capabilities.reconfiguration:
             names += _MEMBERS
-        if profile.switches and protocol in SWITCHABLE:
+        if profile.switches and spec is not None and spec.simulation and not why_not_switchable(spec):
             names.append("protocol switches")
-    if profile.crashes and profile.partitions and replicas > 2:
-        names += PROTOCOL_COVERAGE.get(protocol, ())
+    if profile.crashes and profile.partitions and replicas > 2 and spec is not None:
+        names += declared_counters(spec)
     return tuple(name for name in names if not name.startswith(_waived_prefixes(profile, capabilities, replicas)))
+
+
+def declared_counters(spec: ProtocolSpec) -> list[str]:
+    """Return the names under which a report has the protocol's `SimulationSpec.counters`."""
+    return [f"{spec.name}: {counter}" for counter in declaration_of(spec).counters]
 
 
 def _waived_prefixes(profile: FaultProfile, capabilities: Capabilities, replicas: int) -> tuple[str, ...]:
@@ -246,8 +211,8 @@ class Survey:
         share = f"{self.undecided} of {self.runs} histories were undecided, more than {UNDECIDED_SHARE_MAX:.0%}"
         return [f"{share}: the linearizability search ran out of budget, so they are unchecked"]
 
-    def lines(self) -> list[str]:
-        """Return a readable summary."""
+    def lines(self, *, counters: bool = True) -> list[str]:
+        """Return a readable summary, which ends with the ``counters``."""
         runs = (
             f"{counted(self.runs, 'run')}, {self.virtual_s:.0f} s of virtual time, {self.events} events, "
             f"{self.positions} positions decided, {self.faults} faults (at least {self.fewest_faults} a run)"
@@ -268,5 +233,6 @@ class Survey:
         if self.unrecognized:
             lines.append(f"messages that the built-in invariants do not cover: {', '.join(sorted(self.unrecognized))}")
         width = max(map(len, self.counters), default=0)
-        lines += [f"  {name:<{width}}  {number}" for name, number in sorted(self.counters.items())]
+        if counters:
+            lines += [f"  {name:<{width}}  {number}" for name, number in sorted(self.counters.items())]
         return lines

@@ -18,7 +18,7 @@ import msgspec
 from replica.system.children import safe_path
 from replica.text.output import printable_message
 from replica.text.plurals import counted
-from synod.cli.arguments import OutputPath, is_given, reject_options
+from synod.cli.arguments import OutputPath, reject_options
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -68,7 +68,11 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
 @click.command()
 @click.option("--protocol", required=True, help="A protocol's name, or path/to/file.py:ATTRIBUTE.")
 @click.option("--seeds", callback=parse_seeds, default="0:100", show_default=True, help="A:B, with B excluded.")
-@click.option("--replicas", type=click.IntRange(1, 9), default=3, show_default=True)
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, 9),
+    help="The cluster's size. By default the seeds take turns among the sizes that the protocol declares: 3 and 5.",
+)
 @click.option("--faults", type=click.Choice(FAULT_PROFILES), default="all", show_default=True)
 @click.option(
     "--operations",
@@ -83,6 +87,7 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
 @click.option("--witness", "checker", metavar="NAME", help="Invariant checker: a protocol's, FILE.py:CLASS, or none.")
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes that share the seeds.")
 @click.option("--scheduler", metavar="ADDRESS", help="Spread the seeds over the workers of this Dask scheduler.")
+@click.option("--counters", is_flag=True, help="Also print how often each kind of event happened.")
 @click.option("--replay", type=int, metavar="SEED", help="Run this seed alone.")
 @click.option("--trace", is_flag=True, help="With --replay: print every event.")
 @click.option("--shrink", is_flag=True, help="With --replay: remove the faults that the failure does not need.")
@@ -115,7 +120,7 @@ def simulate(
     *,
     protocol: str,
     seeds: range,
-    replicas: int,
+    replicas: int | None,
     faults: str,
     operations: int,
     options: tuple[str, ...],
@@ -124,6 +129,7 @@ def simulate(
     checker: str | None,
     jobs: int,
     scheduler: str | None,
+    counters: bool,
     replay: int | None,
     trace: bool,
     shrink: bool,
@@ -159,7 +165,7 @@ def simulate(
         for given, use in ((trace, "--trace shows"), (history_file, "--history holds"), (html_file, "--html draws")):
             if given:
                 raise click.UsageError(f"{use} one run: name it with --replay SEED or --plan FILE")
-        _sweep(settings, seeds, jobs, scheduler, as_json=as_json)
+        _sweep(settings, seeds, jobs, scheduler, counters=counters, as_json=as_json)
         return
     reject_options("has no effect, because --replay and --plan make a single run: leave it out", "seeds", "jobs")
     settings = msgspec.structs.replace(settings, plan_file=str(plan_file or ""))
@@ -171,14 +177,24 @@ def simulate(
     elif plan_file is not None:
         plan = _read_plan(plan_file)
         _check_arguments_against_plan(settings, replay, plan, plan_file)
-        if plan.replicas and not is_given("replicas"):
-            settings = msgspec.structs.replace(settings, replicas=plan.replicas)
+        settings = msgspec.structs.replace(settings, replicas=replicas or plan.replicas or 3)
     if plan is not None:
         seed = plan.seed
-    _replay(settings, seed, plan, trace=trace, history_file=history_file, html_file=html_file, as_json=as_json)
+    _replay(
+        settings,
+        seed,
+        plan,
+        trace=trace,
+        counters=counters,
+        history_file=history_file,
+        html_file=html_file,
+        as_json=as_json,
+    )
 
 
-def _sweep(settings: RunSettings, seeds: range, jobs: int, scheduler: str | None, *, as_json: bool) -> None:
+def _sweep(
+    settings: RunSettings, seeds: range, jobs: int, scheduler: str | None, *, counters: bool, as_json: bool
+) -> None:
     """Run the seeds and print a summary. Exits with 1 if a run failed or the runs covered too little."""
     from replica.simulation.survey import Survey
 
@@ -207,7 +223,7 @@ def _sweep(settings: RunSettings, seeds: range, jobs: int, scheduler: str | None
     if as_json:
         summary = {
             "protocol": settings.spec().name,
-            "replicas": settings.replicas,
+            "replicas": settings.fewest_replicas(),
             "runs": survey.runs,
             "events": survey.events,
             "operations": survey.operations,
@@ -223,14 +239,14 @@ def _sweep(settings: RunSettings, seeds: range, jobs: int, scheduler: str | None
         }
         click.echo(json.dumps(summary))
     else:
-        for line in survey.lines() if survey.runs else ():
+        for _, _, text in failures:
+            click.echo(printable_message(text), err=True)
+        for line in survey.lines(counters=counters) if survey.runs else ():
             click.echo(line)
         if digests:
             click.echo(f"digest of all clean runs {digest}")
         speed = f": {rate:.0f} events per second per job" if survey.runs else ""  # only clean runs count events
         click.echo(f"{seconds:.1f} s with {counted(parallel, 'job')}{speed}")
-        for _, _, text in failures:
-            click.echo(printable_message(text), err=True)
         if failures:
             click.echo(f"{len(failures)} of {counted(survey.runs + len(failures), 'run')} failed", err=True)
         for text in missing:
@@ -248,7 +264,7 @@ def _coverage_gaps(settings: RunSettings, survey: Survey) -> list[str]:
     if survey.runs < COVERAGE_RUNS:
         return []
     spec, profile = settings.spec(), PROFILES[settings.faults]
-    wanted = expected(profile, spec.offers(parse_options(spec, settings.options)), settings.replicas, spec.name)
+    wanted = expected(profile, spec.offers(parse_options(spec, settings.options)), settings.fewest_replicas(), spec)
     missing = [f"never covered: {name}" for name in survey.missing(wanted)]
     return missing + survey.shortcomings(profile, settings.operations)
 
@@ -260,7 +276,8 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
     bugs: tuple[str, ...]
     without: tuple[str, ...]
     checker: str | None
-    replicas: int
+    replicas: int | None
+    """None lets each seed choose."""
     faults: str
     operations: int
     options: dict[str, Any]
@@ -271,6 +288,18 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         from replica.simulation.replay import with_planted_bugs
 
         return with_planted_bugs(self.protocol, self.bugs)
+
+    def replicas_for(self, seed: int) -> int:
+        """Return the size of a seed's cluster."""
+        from replica.simulation.declarations import replicas_for
+
+        return self.replicas or replicas_for(seed, self.spec(), self.options)
+
+    def fewest_replicas(self) -> int:
+        """Return the size of the smallest cluster that a seed may get."""
+        from replica.simulation.declarations import declaration_of
+
+        return min(map(self.replicas_for, range(len(declaration_of(self.spec()).replicas))))
 
     def controls(self) -> Controls:
         """Return the environment's controls, without the removed guarantees."""
@@ -291,7 +320,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         return run(
             seed,
             self.spec(),
-            self.replicas,
+            self.replicas_for(seed),
             self.faults,
             operations=self.operations,
             options=self.options,
@@ -309,7 +338,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 def _parse_settings(
     protocol: str,
-    replicas: int,
+    replicas: int | None,
     faults: str,
     operations: int,
     options: tuple[str, ...],
@@ -397,16 +426,14 @@ def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:
     from replica.simulation.invariants.registry import create_checker
     from replica.simulation.shrink import ATTEMPTS_MAX, shrink
 
-    spec = settings.spec()
-    plan = plan_of(
-        seed, spec, settings.replicas, settings.faults, operations=settings.operations, options=settings.options
-    )
+    spec, replicas = settings.spec(), settings.replicas_for(seed)
+    plan = plan_of(seed, spec, replicas, settings.faults, operations=settings.operations, options=settings.options)
     with click.progressbar(length=ATTEMPTS_MAX, label="shrinking", file=sys.stderr) as bar:
         try:
             shrunk = shrink(
                 plan,
                 spec,
-                settings.replicas,
+                replicas,
                 controls=settings.controls(),
                 witness=None if settings.checker is None else partial(create_checker, settings.checker),
                 progress=lambda attempt, best: bar.update(1),
@@ -431,6 +458,7 @@ def _replay(
     plan: Plan | None,
     *,
     trace: bool,
+    counters: bool,
     history_file: Path | None,
     html_file: Path | None,
     as_json: bool,
@@ -446,7 +474,7 @@ def _replay(
         with ExitStack() as stack:
             recorder = None
             if history_file is not None:
-                attributes = {"protocol": settings.protocol, "replicas": settings.replicas, "seed": seed}
+                attributes = {"protocol": settings.protocol, "replicas": settings.replicas_for(seed), "seed": seed}
                 sink = stack.enter_context(history_file.open("wb"))
                 capabilities = settings.spec().capabilities
                 model = "kv" if capabilities.total_order else "kv-by-key"
@@ -473,7 +501,7 @@ def _replay(
         return
     survey = Survey()
     survey.add(report)
-    for line in survey.lines():
+    for line in survey.lines(counters=counters):
         click.echo(line)
     click.echo(f"digest {report.digest}")
 

@@ -8,6 +8,14 @@ from replica.simulation import Report, run
 from replica.simulation.invariants.registry import create_default_checker
 from replica.simulation.survey import Survey
 
+DEFERRALS = (
+    "applies deferred until the timer",
+    "events deferred until the timer",
+    "frames held by pacing",
+    "reads answered speculatively",
+)
+"""The counters of the scheduler's savings, which a long campaign of Raft or MultiPaxos must reach."""
+
 
 class SentMessage(NamedTuple):
     sender: ReplicaId

@@ -18,7 +18,7 @@ from replica.simulation import PROFILES, Simulation, plan_of, run
 from replica.simulation.oracles import registers
 from replica.simulation.oracles.registers import RegisterOracle
 from replica.simulation.runner import LIVENESS_UNITS
-from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
+from replica.simulation.survey import Survey, declared_counters, expected
 from replica.verification import Header, Recorder, Verdict, check
 from tests.simulation.observation import survey_until
 from tests.support.nightly import within_budget
@@ -76,10 +76,10 @@ def test_healed_clusters_recover_quickly(sweep, replicas):
 
 
 def test_a_few_seeds_go_through_every_path_of_the_protocol():
-    survey = survey_until(PROTOCOL_COVERAGE["abd"], range(4), PROTOCOL)
-    assert not survey.missing(PROTOCOL_COVERAGE["abd"])
-    assert set(PROTOCOL_COVERAGE["abd"]) <= set(expected(PROFILES["all"], PROTOCOL.capabilities, 3, "abd"))
-    assert not set(PROTOCOL_COVERAGE["abd"]) & set(expected(PROFILES["none"], PROTOCOL.capabilities, 3, "abd"))
+    survey = survey_until(declared_counters(PROTOCOL), range(4), PROTOCOL)
+    assert not survey.missing(declared_counters(PROTOCOL))
+    assert set(declared_counters(PROTOCOL)) <= set(expected(PROFILES["all"], PROTOCOL.capabilities, 3, PROTOCOL))
+    assert not set(declared_counters(PROTOCOL)) & set(expected(PROFILES["none"], PROTOCOL.capabilities, 3, PROTOCOL))
 
 
 def test_every_key_is_read_through_every_replica_at_the_end(monkeypatch):
@@ -122,5 +122,5 @@ def test_an_exhausted_search_is_reported_as_undecided(monkeypatch):
 def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     survey = surveyed(within_budget(range(1000)), replicas)
     assert not survey.shortcomings(PROFILES["all"], 500)
-    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "abd"))
+    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, PROTOCOL))
     assert not survey.undecided_problems()

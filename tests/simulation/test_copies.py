@@ -9,14 +9,17 @@ import pytest
 from msgspec.structs import replace
 
 from replica.consensus.interface import Configuration, Member
+from replica.consensus.quorums import Flexible
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.plugin_files import import_file
-from replica.simulation import SimulationFailure, plan_of, run
+from replica.simulation import FaultProfile, SimulationFailure, plan_of, run
+from replica.simulation.declarations import replicas_for
 from replica.simulation.invariants.coverage import UNKNOWN_QUORUMS
 from replica.simulation.invariants.raft import RaftChecker
 from replica.simulation.invariants.registry import CHECKERS, create_checker, default_checker_name
 from replica.simulation.runner import Simulation
 from replica.simulation.survey import Survey
+from tests.support.marks import slow
 from tests.support.releases import PREVIOUS, released_sources
 
 pytestmark = pytest.mark.heavy
@@ -57,6 +60,20 @@ def test_a_copy_is_checked_like_the_original(tmp_path, name):
     assert not copy.unrecognized
 
 
+@pytest.mark.parametrize(
+    "name", ["raft", "fpaxos", "wpaxos", *map(slow, sorted({*NAMES} - {"raft", "fpaxos", "wpaxos"}))]
+)
+def test_a_renamed_copy_runs_exactly_like_the_original(tmp_path, name, sweep):
+    original = find_protocol(name)
+    copy = replace(getattr(copy_package(tmp_path, name), BUILT_IN[name].partition(":")[2]), name="a longer name")
+    for seed in sweep(20):
+        plan = plan_of(seed, original, replicas_for(seed, original, {}), operations=40)
+        assert plan == plan_of(seed, copy, replicas_for(seed, copy, {}), operations=40)
+        plan = replace(plan, search=None, lasting_faults=False, slow_links=False)
+        first, second = (run(seed, spec, plan.replicas, plan=plan) for spec in (original, copy))
+        assert (first.digest, first.checks) == (second.digest, second.checks)
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_a_checker_claims_nothing_about_the_messages_of_another_protocol(name):
     checker = create_checker(name)
@@ -68,7 +85,7 @@ def test_a_checker_claims_nothing_about_the_messages_of_another_protocol(name):
 @pytest.mark.parametrize("edit", [(), (r"\b(Append|Vote|LogEntry)\b", r"My\1"), (r"tag=(\d+)", r"tag=100\1")])
 def test_a_bug_is_found_in_a_copy_with_other_names_or_tags(tmp_path, edit):
     package = copy_package(tmp_path, "raft", *edit)
-    assert list(run_briefly(replace(package.PROTOCOL, name="mine"), elections=True).unchecked) == [DURABLE]
+    assert list(run_briefly(replace(package.PROTOCOL, name="mine"), elections=True).unchecked) == []
     with pytest.raises(SimulationFailure, match="one leader a term"):
         run_briefly(package.planted.planted("vote of an earlier term counted"), elections=True)
 
@@ -93,18 +110,20 @@ def test_a_message_with_another_field_is_reported_with_its_invariant(tmp_path, n
     assert f"do not cover: {message}\n" in summary
 
 
-def test_a_renamed_copy_may_have_other_quorums(tmp_path):
+def test_a_copy_that_declares_nothing_may_have_other_quorums(tmp_path):
     edit = r"(?s)import Majority(.*)Majority\((.*?)\)", r"import Flexible\1Flexible(\2, q1=3, q2=2)"
     package = copy_package(tmp_path, "raft", *edit)
-    spec = replace(package.PROTOCOL, name="flex")
+    spec = replace(package.PROTOCOL, name="flex", simulation=None)
     assert DURABLE in run(1, spec, 4, "crashes", operations=60).unchecked
     with pytest.raises(SimulationFailure, match=DURABLE):
         run(1, spec, 4, "crashes", operations=60, witness=RaftChecker())
+    declared = replace(package.PROTOCOL, quorums=lambda configuration, _: Flexible(configuration.replicas, q1=3, q2=2))
+    assert DURABLE in run(1, declared, 4, FaultProfile(changes=False, losses=False), operations=60).checks
 
 
 @pytest.mark.parametrize("name", ["multipaxos", "chain", "dynamo", "vpaxos", "wpaxos"])
 def test_an_inferred_checker_reads_no_quorums_from_the_options(tmp_path, name):
-    spec = replace(copy_package(tmp_path, name).PROTOCOL, name="mine")
+    spec = replace(copy_package(tmp_path, name).PROTOCOL, name="mine", simulation=None)
     assert UNKNOWN_QUORUMS in run_briefly(spec).unchecked.values()
     members = tuple(map(Member, (1, 2, 3)))
     configuration = Configuration(epoch=1, members=members, protocol="mine", options={"q1": "most", "fz": "none"})

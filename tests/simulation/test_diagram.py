@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from replica.consensus.abd.planted import planted
 from replica.consensus.registry import find_protocol
-from replica.simulation import SimulationFailure, run
+from replica.simulation import FaultProfile, SimulationFailure, run
 from replica.simulation.diagram import render_diagram
 from replica.simulation.environment.timeline import Timeline
 from synod.cli import main
@@ -100,7 +100,7 @@ def test_a_register_protocols_violation_is_at_the_answer_that_cannot_be_lineariz
     for seed in range(50):
         timeline = Timeline()
         with suppress(SimulationFailure):
-            run(seed, planted("reader without write-back"), 3, timeline=timeline)
+            run(seed, planted("reader without write-back"), 3, FaultProfile(search=False), timeline=timeline)
         if timeline.violation:
             break
     client = re.search(r"client (\d+) began it", timeline.violation.text)[1]

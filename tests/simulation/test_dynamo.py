@@ -39,7 +39,7 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     for seed in within_budget(range(1000)):
         survey.add(run(seed, PROTOCOL, replicas))
     assert not survey.shortcomings(PROFILES["all"], 500)
-    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "dynamo"))
+    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, PROTOCOL))
 
 
 class IgnoresRolledBackReplicas(DynamoChecker):

@@ -18,10 +18,9 @@ from replica.consensus.raft import PROTOCOL as RAFT
 from replica.consensus.slots.values import encode_batch
 from replica.simulation import PROFILES, plan_of, run
 from replica.simulation.invariants.epaxos import EPaxosChecker
-from replica.simulation.plan import _PROTOCOL_SWARM
 from replica.simulation.runner import LIVENESS_UNITS
 from replica.simulation.server.host import Host
-from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
+from replica.simulation.survey import Survey, declared_counters, expected
 from replica.simulation.violation import Violation
 from tests.simulation.observation import survey_until
 from tests.support.nightly import within_budget
@@ -38,9 +37,10 @@ def test_all_faults_leave_it_sound(sweep, replicas):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    "options", [{"batch_max": 1}, {"window_instances": 1}, {"e": 0}, {"recovery_s": 0.05}], ids=str
+    "options", [{"batch_max": 1}, {"window_instances": 1}, {"e": 0, "recovery_s": 0.5}, {"recovery_s": 0.05}], ids=str
 )
 def test_other_options_leave_it_sound(sweep, options):
+    """With e = 0 and a member down, a recovery timeout below the wait for a fast quorum would abort proposals."""
     for seed in sweep(2):
         run(seed, PROTOCOL, 3, options=options)
 
@@ -97,7 +97,7 @@ def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate(monkeyp
 
 
 def test_a_few_seeds_go_through_every_path_of_the_protocol(pinned):
-    paths = [name for name in PROTOCOL_COVERAGE["epaxos"] if name.startswith("epaxos: ")]
+    paths = declared_counters(PROTOCOL)
     survey = survey_until(paths, pinned.seeds(12), PROTOCOL, options={"recovery_s": 0.05}, operations=300)
     assert not survey.missing(paths)
     assert any("epaxos: recoveries" in line for line in survey.lines())
@@ -112,7 +112,7 @@ def test_its_random_options_do_not_affect_the_rest_of_a_plan():
         assert fixed.options == {**plan.options, "tail_instances": 7}
         assert fixed.faults == plan.faults
         other = plan_of(seed, RAFT, 3)
-        assert not _PROTOCOL_SWARM["epaxos"].keys() & other.options.keys()
+        assert not PROTOCOL.simulation.options.keys() & other.options.keys()
     assert len(tried) > 2
 
 
@@ -124,7 +124,8 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     for seed in within_budget(range(1000)):
         survey.add(run(seed, PROTOCOL, replicas))
     assert not survey.shortcomings(PROFILES["all"], 500)
-    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "epaxos"))
+    assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, PROTOCOL))
+    assert not survey.missing(("snapshots requested", "snapshots installed"))
 
 
 @pytest.mark.heavy

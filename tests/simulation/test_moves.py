@@ -37,12 +37,12 @@ def test_moves_contain_only_the_faults_that_the_profile_allows():
     assert not kinds & {"slow disk", "failed sync", "wipe", "corrupt", "clock rate", "snapshot", "replace"}
 
 
-def test_leases_are_drawn_only_with_true_clocks_and_never_override_an_option():
+def test_leases_are_drawn_but_never_override_an_option():
     leased = [plan for seed in range(40) if (plan := plan_of(seed, RAFT, 3)).options.get("lease_s")]
     assert leased
     for plan in leased:
-        assert set(plan.clock_rates) == {1.0}
-        assert not any(fault.kind.startswith("clock") for fault in plan.faults)
+        assert 1 - min(plan.clock_rates) / max(plan.clock_rates) < plan.options["lease_drift"]
+        assert not any(fault.kind == "clock jump" for fault in plan.faults)
         assert plan_of(plan.seed, RAFT, 3, options={"lease_s": 0.0}).options["lease_s"] == 0.0
 
 

@@ -14,6 +14,7 @@ from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.simulation import PROFILES, Controls, Fault, Plan, SimulationFailure, plan_of, run
 from replica.simulation.survey import Survey, expected
 from replica.verification import Header, Recorder, Verdict, check
+from tests.simulation.observation import DEFERRALS
 from tests.support.nightly import within_budget
 
 pytestmark = pytest.mark.heavy
@@ -37,6 +38,7 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
         survey.add(run(seed, PROTOCOL, replicas))
     assert not survey.shortcomings(PROFILES["all"], 500)
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas))
+    assert not survey.missing(DEFERRALS)
 
 
 @pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])

@@ -9,6 +9,7 @@ from replica.consensus.raft import PROTOCOL
 from replica.simulation import PROFILES, FaultProfile, run
 from replica.simulation.survey import Survey, expected
 from replica.verification import Header, Recorder, Verdict, check
+from tests.simulation.observation import DEFERRALS
 from tests.support.nightly import within_budget
 
 pytestmark = pytest.mark.heavy
@@ -36,6 +37,7 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
         survey.add(run(seed, PROTOCOL, replicas))
     assert survey.fewest_operations >= 500
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas))
+    assert not survey.missing(DEFERRALS)
 
 
 @pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from replica.consensus.interface import ConfigurationError
+from replica.consensus.interface import ConfigurationError, Sealed
 from replica.consensus.raft import PROTOCOL as RAFT
 from replica.consensus.raft.election import Election
 from replica.consensus.registry import BUILT_IN, find_protocol
@@ -24,6 +24,7 @@ from replica.simulation.replay import with_planted_bugs
 from replica.simulation.search.causes import find_quorum_without_decision, trace_read
 from replica.simulation.search.conductor import Conductor
 from replica.simulation.search.feedback import Feedback
+from replica.simulation.search.reduction import ScheduleReducer
 from replica.simulation.search.runner import ScheduleSearch
 from replica.simulation.search.schedule import Action, Schedule, SearchPlan
 from replica.simulation.search.steering import commit_write, overtake_read, overwrite_decision
@@ -228,6 +229,7 @@ def test_a_checker_that_cannot_be_copied_is_left_out_with_a_warning(caplog):
 @pytest.mark.heavy
 def test_a_seed_searches_the_same_schedules_in_every_process():
     command = [sys.executable, "-m", "synod.cli", "simulate", "--protocol=epaxos", "--replay=3", "--operations=200"]
+    command.append("--counters")
     first, second = (subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": each}) for each in "12")
     assert b"search: old messages delivered" in first
     assert first == second
@@ -237,3 +239,46 @@ def test_an_error_at_a_schedules_start_is_reported_even_if_its_replay_raises_ano
     monkeypatch.setattr(InvariantChecker, "entered", Mock(side_effect=[None, Violation("epochs", "twice"), KeyError]))
     with pytest.raises(SimulationFailure, match="epochs: twice"):
         run(0, RAFT, plan=search_plan(RAFT), witness=InvariantChecker())
+
+
+@pytest.mark.usefixtures("any_reply_confirms")
+def test_a_reduced_schedule_keeps_no_action_that_the_failure_does_not_need():
+    search = ScheduleSearch(search_plan(RAFT, actions=10_000), RAFT, 3, InvariantChecker)
+    with pytest.raises(Violation, match="linearizability"):
+        search.run()
+    *_, best = ScheduleReducer(search, search.execution.schedule, "linearizability").attempts()
+    assert len(best.actions) <= 60
+    with pytest.raises(Violation, match="linearizability"):
+        search.replay(best)
+    for index in range(len(best.actions)):
+        search.replay(replace(best, actions=best.actions[:index] + best.actions[index + 1 :]))
+
+
+def test_an_epoch_ends_by_a_seal_and_a_replica_that_missed_it_follows_by_a_snapshot():
+    cluster = new_cluster()
+    commit_write(cluster, [1, 2])
+    cluster.seal(1)
+    cluster.drain()
+    assert [cluster.nodes[replica].driver.epoch for replica in (1, 3)] == [2, 1]
+    commit_write(cluster, [1, 3])
+    assert cluster.nodes[3].driver.epoch == 2
+    assert len(cluster.execution.oracle.observed) == 2
+
+
+def test_two_seals_of_one_epoch_are_a_violation():
+    cluster = new_cluster()
+    commit_write(cluster, [1, 2])
+    cluster.seal(1)
+    cluster.drain()
+    node = cluster.nodes[1]
+    other = Sealed(node.state.frontier, replace(node.driver.configuration, retired=(9,)))
+    with pytest.raises(Violation, match="ends epoch 1"):
+        cluster.execution.oracle.on_seal(3, other, node.state)
+
+
+def test_each_schedule_draws_its_own_options_but_keeps_the_fixed_ones():
+    seen = []
+    spec = replace(RAFT, create=lambda context, options: seen.append(options) or RAFT.create(context, options))
+    ScheduleSearch(plan_of(0, spec, 3, options={"tail_slots": 7}, operations=200), spec, 3, InvariantChecker).run()
+    assert {options.tail_slots for options in seen} == {7}
+    assert len({(options.lease_s, options.pre_vote) for options in seen}) > 3

@@ -13,17 +13,17 @@ pytestmark = pytest.mark.heavy
 MULTIPAXOS = find_protocol("multipaxos")
 
 
-@pytest.mark.parametrize(
-    ("name", "seeds"),
-    [
-        pytest.param("multipaxos", 4, marks=pytest.mark.heavy),
-        pytest.param("multipaxos", 60, marks=pytest.mark.slow),
-        pytest.param("raft", 60, marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.heavy
+def test_a_run_with_dropped_results_is_clean(pinned):
+    reports = (run(seed, MULTIPAXOS, 3, "sessions", operations=200) for seed in pinned.seeds())
+    assert any("results dropped" in report.counters for report in reports)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["multipaxos", "raft"])
 @pytest.mark.timeout(1800)
-def test_replicas_evict_sessions_and_drop_results_alike(name, seeds):
-    reports = [run(seed, find_protocol(name), 3, "sessions", operations=200) for seed in range(seeds)]
+def test_replicas_evict_sessions_and_drop_results_alike(name):
+    reports = [run(seed, find_protocol(name), 3, "sessions", operations=200) for seed in range(60)]
     assert sum(report.counters.get("results dropped", 0) for report in reports) > 0
 
 

@@ -7,10 +7,11 @@ from replica.consensus.interface import Send
 from replica.consensus.raft import PROTOCOL as RAFT
 from replica.consensus.raft.messages import Heartbeat
 from replica.consensus.registry import available, find_protocol
+from replica.consensus.simulation_spec import SWITCHABLE
 from replica.consensus.switching import why_not_switchable
 from replica.simulation.faults.scenarios import Fault
-from replica.simulation.faults.switches import SWITCHABLE, decode_switch, encode_switch
-from replica.simulation.plan import FaultProfile
+from replica.simulation.faults.switches import decode_switch, encode_switch
+from replica.simulation.plan import ALIAS, FaultProfile
 from replica.simulation.runner import Simulation, plan_of, run
 from replica.simulation.violation import Violation
 
@@ -36,14 +37,14 @@ def test_switches_leave_the_rest_of_a_plan_as_it_is():
     without, with_switches = (plan_of(3, RAFT, 3, FaultProfile(switches=share)) for share in (0.0, 1.0))
     assert set(without.faults) < set(with_switches.faults)
     search = msgspec.structs.replace(with_switches.search, drawn_with=without.fault_digest())
-    assert msgspec.structs.replace(with_switches, faults=without.faults, search=search) == without
+    assert msgspec.structs.replace(with_switches, faults=without.faults, search=search, protocols=()) == without
 
 
 def test_the_protocol_under_test_keeps_its_fixed_options():
     plans = [plan_of(seed, RAFT, 3, "switches", options={"batch_max": 5}) for seed in range(20)]
     switches = [decode_switch(fault.detail) for plan in plans for fault in plan.faults if fault.kind == "switch"]
-    assert {name for name, _ in switches} == set(SWITCHABLE)
-    assert {options["batch_max"] for name, options in switches if name == "raft"} == {5}
+    assert {name for name, _ in switches} == {*SWITCHABLE, ALIAS} - {"raft"}
+    assert {options["batch_max"] for name, options in switches if name == ALIAS} == {5}
 
 
 @pytest.mark.parametrize("name", SWITCHABLE)

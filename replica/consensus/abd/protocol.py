@@ -34,6 +34,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
+from replica.consensus.simulation_spec import SimulationSpec
 from replica.consensus.step import StepState
 
 from .handover import RegisterHandover
@@ -366,4 +367,9 @@ PROTOCOL: Final = ProtocolSpec(
     inherits=True,
     register_codec=REGISTER_CODEC,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
+    simulation=SimulationSpec(
+        invariants="abd",
+        slow_links=True,
+        counters=("reads_in_one_round", "write_backs", "writes", "repeats"),
+    ),
 )

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import FOLLOWER_READS_LEVEL
 from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES
 from .options import BodegaOptions, validate
@@ -23,4 +24,11 @@ PROTOCOL: Final = replace(
     create=Bodega,
     validate=validate,
     feature_level=FOLLOWER_READS_LEVEL,
+    simulation=SimulationSpec(
+        invariants="bodega",
+        slow_links=True,
+        options={"roster_lease_s": (0.3, 1.0, 1.0, 2.0), "vote_notices": (False, True), "lease_drift": (0.1, 0.1, 0.3)},
+        clock_drift=lambda options: options.lease_drift,
+        counters=("local_reads", "fallback_reads", "roster_departures"),
+    ),
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES, REGISTER_CODEC, TABLES
 from .options import CasPaxosOptions, validate
@@ -31,4 +32,5 @@ PROTOCOL: Final = ProtocolSpec(
     options=CasPaxosOptions,
     create=CasPaxos,
     validate=validate,
+    simulation=SimulationSpec(slow_links=True),
 )

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES, TABLES
 from .options import ChainOptions, validate
@@ -41,6 +42,12 @@ PROTOCOL: Final = ProtocolSpec(
     create=partial(Chain, tail_reads=True),
     narrow=_with_lease_reads,
     validate=validate,
+    simulation=SimulationSpec(
+        invariants="chain",
+        slow_links=True,
+        options={"passing_max": (4, 16, 1024), "view_lease_s": (0.0, 0.0, 0.0, 0.3, 1.0, 2.0)},
+        clock_drift=lambda options: options.lease_drift if options.view_lease_s else None,
+    ),
 )
 
 CRAQ: Final = replace(

@@ -33,6 +33,10 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
     chunk_bytes_max: int = 1 << 20
     """Approximate maximum bytes of records in one message. A single record is never split."""
 
+    def stores_everywhere(self, configuration: Configuration) -> bool:
+        """Return True if every member stores every key."""
+        return self.n in {0, len(configuration.members)}
+
 
 SILENCE_INTERVALS: Final = 10
 """A replica that is silent for this many times ``repeat_s`` counts as unreachable."""

@@ -7,6 +7,7 @@ from typing import Final
 from replica.consensus.abd.messages import REGISTER_CODEC, TABLE, Register
 from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES
 from .options import DynamoOptions, refit_options, validate
@@ -37,4 +38,10 @@ PROTOCOL: Final = ProtocolSpec(
     inherits=True,
     register_codec=REGISTER_CODEC,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
+    simulation=SimulationSpec(
+        invariants="dynamo",
+        slow_links=True,
+        options={"hints_max": (1, 1, 4, 16384)},
+        counters=("comparisons", "differences", "hints_sent", "writes"),
+    ),
 )

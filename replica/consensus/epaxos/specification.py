@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES, TABLES
 from .options import EPaxosOptions, quorums_of, validate
@@ -42,4 +43,16 @@ PROTOCOL: Final = ProtocolSpec(
     validate=validate,
     narrow=_limit_shared_puts,
     quorums=quorums_of,
+    simulation=SimulationSpec(
+        invariants="epaxos",
+        slow_links=True,
+        options={
+            "window_instances": (4, 16, 128, 128),  # 1, with batches of 1, is too slow for the liveness check
+            "tail_instances": (1, 2, 10, 50, 4096),
+            "tail_bytes_max": (0, 1000, 64 << 20, 64 << 20),
+            "recovery_s": (0.05, 0.2, 0.5, 0.5, 1.0),
+            "fast_path": (True,) * 7 + (False,),
+        },
+        counters=("fast", "slow", "entangled", "recoveries", "noops", "validations", "kept", "waits"),
+    ),
 )

@@ -7,6 +7,7 @@ from typing import Final
 from replica.consensus.interface import Capabilities, ProtocolSpec
 from replica.consensus.logs.messages import MESSAGES
 from replica.consensus.multipaxos.messages import TABLES
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .options import KPaxosOptions, validate
 from .protocol import KPaxos
@@ -30,4 +31,10 @@ PROTOCOL: Final = ProtocolSpec(
     options=KPaxosOptions,
     create=KPaxos,
     validate=validate,
+    simulation=SimulationSpec(
+        invariants="kpaxos",
+        slow_links=True,
+        # One log may have most keys, which take a slot each: a window of 1 is too slow for the liveness check.
+        options={"window_slots": (4, 16, 1024), "groups": (0, 0, 1, 2)},
+    ),
 )

@@ -34,6 +34,7 @@ from replica.consensus.interface import (
     parse_options,
 )
 from replica.consensus.quorums import Quorums
+from replica.consensus.simulation_spec import SimulationSpec
 from replica.consensus.wpaxos import CAPABILITIES, WPaxos, WPaxosOptions
 from replica.consensus.wpaxos.messages import MESSAGES, TABLES
 from replica.consensus.wpaxos.options import quorums_of as quorums_by_zone
@@ -97,4 +98,5 @@ PROTOCOL: Final = ProtocolSpec(
     validate=validate,
     quorums=quorums_of,
     inherits=True,
+    simulation=SimulationSpec(invariants="m2paxos", slow_links=True),
 )

@@ -7,6 +7,7 @@ from typing import Final
 from replica.consensus.composition.merged_logs import CAPABILITIES, TABLES, LogMessage
 from replica.consensus.interface import ProtocolSpec
 from replica.consensus.multipaxos.options import validate
+from replica.consensus.simulation_spec import SimulationSpec, switchable_except
 
 from .options import MenciusOptions
 from .protocol import Mencius
@@ -21,4 +22,5 @@ PROTOCOL: Final = ProtocolSpec(
     create=Mencius,
     validate=validate,
     by_member=True,
+    simulation=SimulationSpec(invariants="mencius", slow_links=True, switches_to=switchable_except("mencius")),
 )

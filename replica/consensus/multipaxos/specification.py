@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
 from replica.consensus.membership import refit
+from replica.consensus.simulation_spec import SimulationSpec, switchable_except
 
 from .messages import MESSAGES, TABLES
 from .options import FPaxosOptions, MultiPaxosOptions, quorums_of, validate
@@ -35,6 +36,13 @@ PROTOCOL: Final = ProtocolSpec(
     options=MultiPaxosOptions,
     create=MultiPaxos,
     validate=validate,
+    simulation=SimulationSpec(
+        invariants="multipaxos",
+        slow_links=True,
+        options={"commit_delay_s": (0.0, 0.005, 0.005, 0.05)},
+        switches_to=switchable_except("multipaxos"),
+        successors=("fpaxos",),
+    ),
 )
 
 FPAXOS: Final = replace(
@@ -44,4 +52,10 @@ FPAXOS: Final = replace(
     options=FPaxosOptions,
     quorums=quorums_of,
     refit=refit,
+    simulation=SimulationSpec(
+        invariants="fpaxos",
+        slow_links=True,
+        options={"q2": (0, 0, 0, 1, 2, 3, 4), "commit_delay_s": (0.0, 0.005, 0.005, 0.05)},
+        switches_to=switchable_except("fpaxos"),
+    ),
 )

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import FOLLOWER_READS_LEVEL
 from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES
 from .protocol import N2Paxos
@@ -20,4 +21,5 @@ PROTOCOL: Final = replace(
     messages=MESSAGES,
     create=N2Paxos,
     feature_level=FOLLOWER_READS_LEVEL,
+    simulation=SimulationSpec(invariants="n2paxos", slow_links=True, counters=("forwarded", "learned_slots")),
 )

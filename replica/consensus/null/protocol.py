@@ -12,6 +12,7 @@ from replica.consensus import interface as api
 from replica.consensus.interface import Command, Context, Effects, Reason, Reject
 from replica.consensus.option_checks import require_positive
 from replica.consensus.options import COMMAND_BYTES_MAX
+from replica.consensus.simulation_spec import SimulationSpec
 from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
 from replica.consensus.step import StepState
 
@@ -290,4 +291,5 @@ PROTOCOL: Final = api.ProtocolSpec(
     options=NullOptions,
     create=Null,
     validate=_validate,
+    simulation=SimulationSpec(invariants="null", slow_links=True, replicas=(1,)),
 )

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
+from replica.consensus.simulation_spec import SimulationSpec, switchable_except
 
 from .messages import MESSAGES
 from .options import PigPaxosOptions, validate
@@ -20,4 +21,10 @@ PROTOCOL: Final = replace(
     options=PigPaxosOptions,
     create=PigPaxos,
     validate=validate,
+    simulation=SimulationSpec(
+        invariants="pigpaxos",
+        slow_links=True,
+        options={"relay_groups": (0, 1, 2)},  # by default, three replicas use no relay
+        switches_to=switchable_except("pigpaxos"),
+    ),
 )

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from replica.consensus.interface import Capabilities, Context, Protocol, ProtocolSpec
 from replica.consensus.multipaxos.messages import TABLES
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES
 from .options import PlacementOptions, quorums_of, validate
@@ -36,4 +37,10 @@ def specify(name: str, summary: str, create: Callable[[Context, Any], Protocol])
         create=create,
         validate=validate,
         quorums=quorums_of,
+        simulation=SimulationSpec(
+            invariants="vpaxos",
+            slow_links=True,
+            # One log may have most keys, which take a slot each: a window of 1 is too slow for the liveness check.
+            options={"window_slots": (4, 16, 1024)},
+        ),
     )

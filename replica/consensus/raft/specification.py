@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec, switchable_except
 
 from .messages import MESSAGES, TABLES
 from .options import RaftOptions, describe_weaknesses, validate
@@ -43,4 +44,18 @@ PROTOCOL: Final = ProtocolSpec(
     narrow=narrow,
     option_levels={"pre_vote": 10, "check_quorum": 10},
     weaknesses=describe_weaknesses,
+    simulation=SimulationSpec(
+        invariants="raft",
+        slow_links=True,
+        options={
+            "lease_s": (0.0, 0.0, 0.0, 0.3, 0.4),
+            "lease_drift": (0.1, 0.1, 0.3),
+            "pre_vote": (True, True, True, True, False),
+            "check_quorum": (True, True, True, True, False),
+            "commit_delay_s": (0.0, 0.005, 0.005, 0.05),
+        },
+        clock_drift=lambda options: options.lease_drift if options.lease_s else None,
+        switches_to=switchable_except("raft"),
+        successors=("multipaxos",),
+    ),
 )

@@ -7,6 +7,7 @@ from typing import Final
 from replica.consensus.composition.merged_logs import CAPABILITIES, TABLES
 from replica.consensus.interface import ProtocolSpec
 from replica.consensus.multipaxos.options import validate
+from replica.consensus.simulation_spec import SimulationSpec, switchable_except
 
 from .messages import MESSAGES
 from .options import SdPaxosOptions
@@ -22,4 +23,13 @@ PROTOCOL: Final = ProtocolSpec(
     create=SdPaxos,
     validate=validate,
     by_member=True,
+    simulation=SimulationSpec(
+        invariants="sdpaxos",
+        slow_links=True,
+        # Every operation is decided twice, in two of several logs. A window of 1, or one operation per catch-up
+        # message, is too slow for the liveness check.
+        options={"chunk_bytes_max": (100, 1000, 1 << 20), "window_slots": (16, 1024, 1024)},
+        counters=("filled", "handed_home"),
+        switches_to=switchable_except("sdpaxos"),
+    ),
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.simulation_spec import SimulationSpec
 
 from .messages import MESSAGES, TABLES
 from .options import WPaxosOptions, quorums_of, refit_options, validate
@@ -34,4 +35,20 @@ PROTOCOL: Final = ProtocolSpec(
     quorums=quorums_of,
     refit=refit_options,
     inherits=True,
+    simulation=SimulationSpec(
+        invariants="wpaxos",
+        slow_links=True,
+        counters=(
+            "owned",
+            "bundles",
+            "untied",
+            "steals",
+            "forwarded",
+            "offers",
+            "overtaken",
+            "rescues",
+            "images",
+            "noops",
+        ),
+    ),
 )

@@ -7,13 +7,8 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from replica.consensus.interface import Options, ProtocolSpec
+from replica.consensus.interface import Options
 from replica.simulation.faults.scenarios import ANY, LEADER, Fault, log_uniform
-
-SWITCHABLE: Final = ("fpaxos", "mencius", "multipaxos", "pigpaxos", "raft", "sdpaxos")
-"""The built-in protocols that a cluster of any size can switch among, whatever its clocks. Bodega needs bounded
-drift, so only its own plans switch to and from it.
-"""
 
 SWITCHES_MAX: Final = 6
 
@@ -42,8 +37,8 @@ def decode_switch(detail: str) -> tuple[str, Options]:
 
 def draw_switches(
     draw: random.Random,
-    targets: Sequence[ProtocolSpec],
-    draw_options: Callable[[ProtocolSpec], Options],
+    targets: Sequence[str],
+    draw_options: Callable[[str], Options],
     *,
     timeout: float,
     chaos: float,
@@ -53,7 +48,7 @@ def draw_switches(
     faults = []
     for _ in range(draw.randint(2, SWITCHES_MAX)):
         at, target = draw.uniform(0.05, 0.95) * chaos, draw.choice(targets)
-        faults.append(Fault(at=at, kind="switch", detail=encode_switch(target.name, draw_options(target))))
+        faults.append(Fault(at=at, kind="switch", detail=encode_switch(target, draw_options(target))))
         if crashes and draw.random() < 0.5:
             faults += [
                 Fault(
@@ -67,14 +62,3 @@ def draw_switches(
                 for _ in range(draw.randint(1, 2))
             ]
     return faults
-
-
-def draw_specific_options(draw: random.Random, spec: ProtocolSpec, replicas: int, *, leases: bool) -> Options:
-    """Draw quorum sizes, relay groups or, if the clocks allow ``leases``, a lease, where the protocol has them."""
-    choices: dict[str, Sequence[int | float]] = {
-        "q1": (0,),
-        "q2": range(replicas + 1),
-        "relay_groups": range(replicas),
-        "lease_s": (0.0, 0.3) if leases else (0.0,),
-    }
-    return {name: draw.choice(values) for name, values in choices.items() if name in spec.options.__struct_fields__}

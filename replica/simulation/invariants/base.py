@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
+from replica.consensus import membership
 from replica.consensus.interface import Command, Configuration, Protocol, ProtocolSpec, ReplicaId, Send, parse_options
 from replica.consensus.quorums import Majority, Quorums
 from replica.simulation.invariants.coverage import coverage_of, mark_checked, tracked
@@ -110,6 +111,17 @@ def known_options(spec: ProtocolSpec, configuration: Configuration) -> Any:
     """Parse the configuration's options that ``spec`` declares. A protocol that wraps it may have more."""
     names = set(spec.options.__struct_fields__)
     return parse_options(spec, {name: value for name, value in configuration.options.items() if name in names})
+
+
+def bind(checker: InvariantChecker, spec: ProtocolSpec) -> InvariantChecker:
+    """Give the checker the quorums of the protocol that it is about to observe, and return it."""
+    coverage_of(checker).quorums_of = lambda configuration: membership.quorums_of(spec, configuration)
+    return checker
+
+
+def declared_quorums(checker: InvariantChecker, configuration: Configuration) -> Quorums:
+    """Return the quorums that the checker's protocol declares."""
+    return coverage_of(checker).quorums_of(configuration)
 
 
 def require_durable(

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 
 from replica.consensus.interface import Command, Configuration, ProtocolSpec, ReplicaId, Send
-from replica.simulation.invariants.base import InvariantChecker, Ledger, ProtocolView
+from replica.simulation.invariants.base import InvariantChecker, Ledger, ProtocolView, bind
 from replica.simulation.invariants.registry import create_default_checker
 
 
@@ -30,7 +30,8 @@ class EpochCheckers(InvariantChecker):
         return self._by_epoch.get(configuration.epoch) or self._create(configuration)
 
     def _create(self, configuration: Configuration) -> InvariantChecker:
-        return create_default_checker(self._find_protocol(configuration.protocol))
+        spec = self._find_protocol(configuration.protocol)
+        return bind(create_default_checker(spec), spec)
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
         return self._checker_of(configuration).suffices(configuration, replicas)

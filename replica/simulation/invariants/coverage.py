@@ -11,7 +11,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import asdict
 
-from replica.consensus.interface import Message
+from replica.consensus.interface import Configuration, Message
+from replica.consensus.quorums import Majority, Quorums
 from replica.simulation.invariants.recognition import find_original
 
 NOT_EVALUATED: Final = "the invariant checker saw nothing to check"
@@ -35,6 +36,8 @@ class Coverage:
     """
     knows_quorums: bool = True
     """False if the protocol may have other quorums or records than the one that the checker was written for."""
+    quorums_of: Callable[[Configuration], Quorums] = lambda configuration: Majority(configuration.replicas)
+    """Returns the quorums that the observed protocol declares."""
 
 
 class _Declaration(NamedTuple):

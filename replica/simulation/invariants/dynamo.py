@@ -7,11 +7,12 @@ from collections.abc import Mapping
 import msgspec
 
 from replica.consensus.abd.messages import Stamp, Store
+from replica.consensus.dynamo import PROTOCOL
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.kv.batches import unpack
 from replica.kv.operations import Put
 from replica.simulation.invariants.abd import AbdChecker
-from replica.simulation.invariants.base import Ledger
+from replica.simulation.invariants.base import Ledger, known_options
 from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
@@ -52,7 +53,7 @@ class DynamoChecker(AbdChecker):
         if coverage_of(self).unrecognized:
             return  # without all the timestamps, a superseded write would look like a lost one
         last = unpack(command.payload).operations[-1]
-        if not isinstance(last, Put) or configuration.options.get("n", 0) not in {0, len(configuration.members)}:
+        if not isinstance(last, Put) or not known_options(PROTOCOL, configuration).stores_everywhere(configuration):
             return  # a replica outside the key's preference list need not store it
         record, ledger, stored = msgspec.msgpack.encode((last.value,)), ledgers[replica], self._stored.get(last.key, {})
         mark_checked(self, "acknowledged implies durable")

@@ -7,11 +7,9 @@ from collections.abc import Set as AbstractSet
 from typing import Final
 
 from replica.consensus.interface import Command, Configuration, Message, ReplicaId, Send
-from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised, ReadIndex
-from replica.consensus.multipaxos.options import quorums_of
 from replica.consensus.quorums import Quorums
-from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, known_options
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, declared_quorums
 from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
@@ -33,10 +31,7 @@ class MultiPaxosChecker(InvariantChecker):
     def _quorums_of(self, configuration: Configuration) -> Quorums:
         quorums = self._quorums.get(configuration.epoch)
         if quorums is None:
-            chosen = {"q1", "q2", "quorums"} & set(configuration.options)
-            spec = FPAXOS if chosen or configuration.protocol == FPAXOS.name else PROTOCOL
-            quorums = quorums_of(configuration, known_options(spec, configuration))
-            self._quorums[configuration.epoch] = quorums
+            quorums = self._quorums[configuration.epoch] = declared_quorums(self, configuration)
         return quorums
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
+from functools import partial
 from typing import Final, TypeAlias
 
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
-from replica.consensus.quorums import Majority
 from replica.consensus.raft.messages import (
     Append,
     Appended,
@@ -28,7 +28,7 @@ from replica.consensus.raft.messages import (
     Vote,
 )
 from replica.consensus.slots.values import encode_batch
-from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, declared_quorums
 from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
@@ -93,7 +93,8 @@ class RaftChecker(InvariantChecker):
         return epoch == self._epoch
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        return Majority(configuration.replicas).phase1(replicas)
+        quorums = declared_quorums(self, configuration)
+        return quorums.phase1(replicas) and quorums.phase2(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         if not self._enter_epoch(epoch):
@@ -199,4 +200,4 @@ class RaftChecker(InvariantChecker):
             entries = (self._entries.get((log.get(position, 0), position)) for log in self._logs.values())
             if any(entry and entry[0] == value for entry in entries):
                 self._decided[position] = (self._highest, value)
-        check_durable(self, position, commands, configuration, ledgers)
+        check_durable(self, position, commands, configuration, ledgers, quorums_of=partial(declared_quorums, self))

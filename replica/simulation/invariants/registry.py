@@ -1,7 +1,7 @@
 """Registry that maps protocols to their invariant checkers: built in, from entry points, or from a file.
 
-A protocol that sends all the message types of a built-in one, or copies of them, inherits its checker, because the
-invariants of those messages do not depend on the wrapper. The user can override the choice.
+A protocol declares its checker in `SimulationSpec.invariants`. One that declares none, but sends all the message types
+of a built-in protocol or copies of them, gets that protocol's checker. The user can override the choice.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.plugin_files import builtins_beside
 from replica.plugins import entry_points
+from replica.simulation.declarations import declaration_of
 from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
 from replica.simulation.invariants.bodega import BodegaChecker
@@ -128,9 +129,19 @@ def reference_to(value: object) -> str:
 
 
 def default_checker_name(spec: ProtocolSpec) -> str:
-    """Return the name of a protocol's invariant checker, found by its name or by its message types."""
-    if spec.name in CHECKERS or spec.name in _installed():
+    """Return the name of a protocol's invariant checker: installed for it, declared, or found by its message types."""
+    if spec.name in _installed():
         return spec.name
+    declared = declaration_of(spec).invariants
+    if declared and (declared not in CHECKERS or set(spec.messages) <= set(find_protocol(declared).messages)):
+        return declared
+    inferred = _infer_checker_name(spec)
+    # A variant with further messages may have inherited the declaration of the protocol that it extends.
+    is_refined = declared and inferred in CHECKERS and CHECKERS[declared] in type(create_checker(inferred)).__mro__[1:]
+    return inferred if is_refined or not declared else declared
+
+
+def _infer_checker_name(spec: ProtocolSpec) -> str:
     bases = [base for base in map(find_protocol, CHECKERS) if base.messages and _sends_all(spec, base)]
     options = {each.__name__: rank for rank, each in enumerate(spec.options.__mro__)}
     # Bodega also sends all of MultiPaxos's messages, and only the class of the options tells WPaxos from M2Paxos.
@@ -142,8 +153,18 @@ def create_default_checker(spec: ProtocolSpec) -> InvariantChecker:
     """Create the invariant checker that a protocol gets unless the user selects one."""
     name = default_checker_name(spec)
     checker = create_checker(name)
-    coverage_of(checker).knows_quorums = name == spec.name or _inherits_quorums(spec, type(checker))
+    coverage_of(checker).knows_quorums = _knows_quorums(spec, name, type(checker))
     return checker
+
+
+def _knows_quorums(spec: ProtocolSpec, name: str, checker: type[InvariantChecker]) -> bool:
+    """Return True if the checker was chosen for this protocol, and not merely inherited by one with other messages."""
+    if name not in CHECKERS:
+        return True
+    if name != declaration_of(spec).invariants:
+        return _inherits_quorums(spec, checker)
+    kinds: tuple[type, ...] = spec.messages
+    return not kinds or any(find_original(kind, (name,)) for kind in kinds)
 
 
 def checker_factory(spec: ProtocolSpec, checker: InvariantChecker | None) -> Callable[[], InvariantChecker]:

@@ -10,10 +10,8 @@ from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.m2paxos import PROTOCOL as M2PAXOS
 from replica.consensus.m2paxos import quorums_of as majorities_of
 from replica.consensus.quorums import Quorums
-from replica.consensus.wpaxos import PROTOCOL
 from replica.consensus.wpaxos.messages import Accept, Accepted, Prepare, Promised
-from replica.consensus.wpaxos.options import quorums_of
-from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, known_options
+from replica.simulation.invariants.base import InvariantChecker, Ledger, check_durable, declared_quorums, known_options
 from replica.simulation.invariants.coverage import coverage_of, mark_checked, recognize, tracked
 from replica.simulation.violation import Violation
 
@@ -34,7 +32,7 @@ class WPaxosChecker(InvariantChecker):
     def _quorums_of(self, configuration: Configuration) -> Quorums:
         quorums = self._quorums.get(configuration.epoch)
         if quorums is None:
-            quorums = quorums_of(configuration, known_options(PROTOCOL, configuration))
+            quorums = declared_quorums(self, configuration)
             self._quorums[configuration.epoch] = quorums
         return quorums
 

@@ -20,7 +20,7 @@ DELIVERIES_MAX: Final = 30
 SYNCS_MAX: Final = 8
 """The same limit for syncs that lead to further writes."""
 
-STEP_DOWN_TICKS_MAX: Final = 12
+STEP_DOWN_TICKS_MAX: Final = 10
 CAMPAIGNS_MAX: Final = 3
 
 
@@ -36,6 +36,7 @@ class Conductor:
         self.crashes = plan.crashes
         self.unit_s = unit_s
         self.transfers = transfers and execution.capabilities.leader_transfer
+        self.seals = plan.seals
         self.has_leader = execution.capabilities.routing == "leader"
         self.has_reads = (
             bool(self.nodes[1].driver.capabilities.reads - {"log"}) and not execution.capabilities.registers
@@ -49,6 +50,8 @@ class Conductor:
         )
         self.stalled: set[ReplicaId] = set()
         """The replicas whose disks do not sync."""
+        self.slow_snapshots = False
+        """Whether a requested snapshot arrives only through `install`, so that other messages overtake it."""
         self.held_types: set[str] = set()
         """The types of message that are held back in this round and, in ``muted_type``, in all rounds."""
         self.muted_type = ""
@@ -81,6 +84,18 @@ class Conductor:
         self.in_flight.clear()
         self.held_types.clear()
 
+    def narrow(self, group: list[ReplicaId]) -> None:
+        """Let only a part of the group communicate from now on. What is in flight within it stays so."""
+        self.group = group
+        self.in_flight = deque(
+            each for each in self.in_flight if {each.delivery.replica, each.delivery.peer} <= {*group}
+        )
+
+    def held(self, steps: int) -> list[Packet]:
+        """Return the undelivered messages of the last ``steps`` to the group."""
+        sent = (packet for step in self.execution.steps[-steps:] for packet in step.sent)
+        return [packet for packet in sent if not packet.delivered and packet.delivery.replica in self.group]
+
     def execute(self, action: Action) -> Step:
         """Execute an action, and sync its writes unless the disk is stalled."""
         step = self._step(action)
@@ -106,10 +121,30 @@ class Conductor:
                 return
             if node.store.unsynced:
                 self._step(Action("sync", replica))
-            elif node.snapshot_request is not None and node.snapshot_request.peer in self.group:
-                self._step(Action("install", replica, node.snapshot_request.peer))
+            elif node.driver.sealed is not None:
+                self._step(Action("enter", replica))
+            elif (request := node.snapshot_request) and request.peer in self.group and not self.slow_snapshots:
+                self._step(Action("install", replica, request.peer))
             else:
                 return
+
+    def install(self, replica: ReplicaId) -> None:
+        """Complete a replica's snapshot transfer, if it has one, even from a peer that it no longer reaches."""
+        self.sync(replica)
+        if (request := self.nodes[replica].snapshot_request) is not None and request.peer in self.nodes:
+            self.execute(Action("install", replica, request.peer))
+
+    def align_epochs(self) -> None:
+        """Bring the group into the latest epoch that one of its replicas has entered."""
+        newest = max(self.group, key=lambda replica: self.nodes[replica].driver.epoch)
+        for replica in self.group:
+            if self.nodes[replica].driver.epoch < self.nodes[newest].driver.epoch:
+                self.execute(Action("enter", replica, newest))
+
+    def seal(self, replica: ReplicaId) -> None:
+        """Ask a replica to end its epoch."""
+        self.requests += 1
+        self.execute(Action("seal", replica, number=self.requests))
 
     def drain(self, deliveries: int | None = None, *, until: Callable[[], bool] = lambda: False) -> None:
         """Deliver the messages in flight, and those that they cause."""
@@ -149,8 +184,12 @@ class Conductor:
         """Return True if a replica takes itself for the leader."""
         return self.nodes[replica].status.leader == replica
 
-    def elect(self, candidate: ReplicaId) -> ReplicaId:
-        """Try to give the group a leader, preferably ``candidate``. Return the replica to which commands should go."""
+    def elect(self, candidate: ReplicaId, *, early: bool = False) -> ReplicaId:
+        """Try to give the group a leader, preferably ``candidate``. Return the replica to which commands should go.
+
+        If ``early``, the new leader's first messages are left in flight.
+        """
+        self.align_epochs()
         if not self.has_leader:
             return candidate
         for attempt in range(CAMPAIGNS_MAX):
@@ -163,13 +202,13 @@ class Conductor:
                     self._depose(voter, candidate)
             if not self.leads(candidate):
                 self.time_out(candidate)
-                self.drain()
+                self.drain(until=lambda: early and any(map(self.leads, self.group)))
             candidate = next(filter(self.leads, self.group), candidate)
         return candidate
 
     def time_out(self, candidate: ReplicaId) -> None:
         """Fire a replica's election timer. Its voters have waited too, though for less than their own timeouts."""
-        if self.execution.shared_clock and self.draw.random() < 0.6:  # as early as possible, while leases still hold
+        if self.execution.shared_clock and self.draw.random() < 0.8:  # as early as possible, while leases still hold
             self.execute(Action("tick", candidate, seconds=1.001 * self._until_timer(candidate)))
             return
         for voter in self.group:
@@ -178,9 +217,14 @@ class Conductor:
                 self.execution.execute(Action("wait", voter, seconds=seconds))
         self.tick(candidate, 1.01)
 
+    def by_urgency(self, replicas: Iterable[ReplicaId]) -> list[ReplicaId]:
+        """Sort replicas so that leaders come first and then, on a shared clock, those that can campaign soonest."""
+        shared = self.execution.shared_clock
+        return sorted(replicas, key=lambda each: (not self.leads(each), self._until_timer(each) if shared else 0))
+
     def _until_timer(self, replica: ReplicaId) -> float:
         node = self.nodes[replica]
-        return max(0.0, (node.driver.next_deadline() or 0.0) - node.now)
+        return max(0.0, (node.driver.next_deadline() or 0.0) - node.now) / node.rate
 
     def _depose(self, leader: ReplicaId, successor: ReplicaId) -> None:
         choice = self.draw.random()
@@ -193,3 +237,4 @@ class Conductor:
             if not self.leads(leader):
                 return
             self.execution.execute(Action("tick", leader, seconds=self.unit_s))
+        self.restart(leader)  # it does not step down by itself

@@ -6,6 +6,7 @@ from collections import defaultdict
 from typing import Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.consensus.codec import Codec
 from replica.consensus.frontiers import covers, joined
@@ -18,11 +19,13 @@ from replica.consensus.interface import (
     ProtocolSpec,
     ReadRequested,
     Received,
+    Reconfigure,
     ReplicaId,
     Send,
     Yield,
 )
 from replica.driver.protocol_driver import StepResult
+from replica.simulation.declarations import has_leases
 from replica.simulation.environment.disk import encode_writes
 from replica.simulation.environment.world import World
 from replica.simulation.faults.stale_messages import kind_of
@@ -51,6 +54,8 @@ class Packet(msgspec.Struct, eq=False, gc=False):
     incarnation: int
     """The recipient's incarnation and, in ``ballot``, its ballot at that time."""
     ballot: str
+    epoch: int
+    """The sender's. As in the node, a replica receives no message of another epoch."""
     delivered: bool = False
 
 
@@ -83,6 +88,7 @@ class Execution:
         codec: Codec,
         checker: InvariantChecker,
         *,
+        setting: Schedule,
         shared_clock: bool,
     ) -> None:
         self.world = world
@@ -90,8 +96,12 @@ class Execution:
         self._tables = frozenset(spec.tables)
         self._codec = codec
         self._checker = checker
+        self._setting = setting
         self.shared_clock = shared_clock
+        self.has_leases = has_leases(spec, configuration.options)
         self.nodes = {each: Node(each, spec, configuration, codec, world.seed) for each in configuration.replicas}
+        for node, rate in zip(self.nodes.values(), setting.rates, strict=False):
+            node.rate = rate
         self.inboxes: dict[ReplicaId, Inbox] = {replica: defaultdict(list) for replica in self.nodes}
         self.steps: list[Step] = []
         self._configuration = configuration
@@ -102,7 +112,7 @@ class Execution:
     @property
     def schedule(self) -> Schedule:
         """The actions since `start`, including one that failed."""
-        return Schedule(self.world.seed, tuple(step.action for step in self.steps[len(self.nodes) :]))
+        return replace(self._setting, actions=tuple(step.action for step in self.steps[len(self.nodes) :]))
 
     def start(self) -> None:
         """Enter the first epoch, and start every replica."""
@@ -127,10 +137,10 @@ class Execution:
         world.now += ACTION_S
         if action.seconds:
             for each in self.nodes.values() if self.shared_clock else (node,):
-                each.now += action.seconds
+                each.now += action.seconds * each.rate
         if action.kind == "deliver":
             packets = self.inboxes[action.replica].get((action.peer, action.detail), ())
-            if action.number >= len(packets):
+            if action.number >= len(packets) or packets[action.number].epoch != node.driver.epoch:
                 return step
             step.received = packets[action.number]
             step.received.delivered = True
@@ -158,6 +168,12 @@ class Execution:
                 return node.take_snapshot()
             case "install":
                 return node.install_snapshot(self.nodes[action.peer])
+            case "enter":
+                return node.enter_epoch(self.nodes.get(action.peer))
+            case "seal":
+                current = node.driver.configuration
+                retired = (*current.retired, len(self.nodes) + 1 + action.number)
+                events = [Reconfigure(action.number, replace(current, epoch=current.epoch + 1, retired=retired))]
             case "yield":
                 events = [Yield(action.peer)]
             case "reset":
@@ -189,6 +205,8 @@ class Execution:
             self._send(node, send, step)
         if result.installs or result.deliveries or result.answers:
             self._apply(node, result, step)
+        if result.sealed is not None:
+            step.decided |= self.oracle.on_seal(node.replica, result.sealed, node.state)
         for rejection in result.rejections:
             if rejection.definite:
                 self.oracle.on_refused(rejection.command)
@@ -207,7 +225,9 @@ class Execution:
             peer, packets = self.nodes[replica], self.inboxes[replica][node.replica, kind]
             delivery = Action("deliver", replica, node.replica, kind, len(packets))
             ballot = peer.status.ballot if peer.incarnation else ""
-            packet = Packet(delivery, send.message, data, len(self.steps) - 1, peer.incarnation, ballot)
+            packet = Packet(
+                delivery, send.message, data, len(self.steps) - 1, peer.incarnation, ballot, node.driver.epoch
+            )
             packets.append(packet)
             step.sent.append(packet)
 
@@ -217,7 +237,7 @@ class Execution:
                 node.state.add(install.object, position + 1)
         known = len(self.oracle.decisions)
         for delivery in result.deliveries:
-            self.oracle.on_delivery(node.replica, delivery, node.state)
+            self.oracle.on_delivery(node.replica, delivery, node.state, node.driver.epoch)
             node.state.add(delivery.object, delivery.position)
         for answer in result.answers:
             assert self._history is not None, "a protocol without registers answers a command"

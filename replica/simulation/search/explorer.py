@@ -12,6 +12,7 @@ from typing import Final
 from replica.consensus.interface import ReplicaId
 from replica.simulation.search.causes import ReadCauses, find_quorum_without_decision, trace_read
 from replica.simulation.search.conductor import Conductor
+from replica.simulation.search.divergence import DivergentRounds
 from replica.simulation.search.execution import Step
 from replica.simulation.search.feedback import Feedback
 from replica.simulation.search.interventions import Interventions, RoundInterrupted, is_burst
@@ -21,6 +22,12 @@ from replica.simulation.search.steering import overwrite_decision
 
 INTERVENTION_RATES: Final = (0.05, 0.1, 0.2)
 """Each schedule draws one: the probability of an intervention after a step of `TYPICAL_SHARE`."""
+
+DIVERGENT_SHARE: Final = 0.3
+"""The share of the schedules that play `DivergentRounds`."""
+
+LEASE_READ_SHARE: Final = 0.2
+"""The share of the reads under a lease that are followed up, although none of them has a confirming majority."""
 
 TYPICAL_SHARE: Final = 0.02
 """The share of all steps that a kind of step has if it is neither rare nor common."""
@@ -39,6 +46,12 @@ class Explorer:
         self._rate = draw.choice(INTERVENTION_RATES) / (4 if feedback.is_starved else 1)
         self._failover_share = draw.choice((0.0, 0.0, 0.6))
         self._old_reply_share = draw.choice((0.0, 0.0, 0.0, 0.6))
+        self._echo_share = draw.choice((0.0, 0.0, 0.6))
+        self._play = self._rounds.play
+        if conductor.has_leader and not feedback.is_starved and draw.random() < DIVERGENT_SHARE:
+            self._play = DivergentRounds(conductor).play
+            self._rate, self._failover_share = self._rate / 4, self._failover_share / 2
+            self._echo_share = draw.choice((0.0, 0.8))
         conductor.on_step = self._on_step
         self._triggers: dict[ReplicaId, Action] = {}
         """Each replica's last action other than a sync, to which the effects of its syncs are attributed."""
@@ -55,7 +68,7 @@ class Explorer:
         while len(self._execution.steps) < actions and self.unconfirmed_read is None:
             self._earlier_requests = conductor.requests
             try:
-                self._rounds.play(isolated)
+                self._play(isolated)
                 isolated = 0
                 self._check_decisions()
             except RoundInterrupted as interruption:
@@ -87,6 +100,9 @@ class Explorer:
         if milestone and self._draw.random() < self._failover_share:
             with self._conductor.undisturbed():
                 self._interventions.cut(step)
+        if step.sent and (milestone or trigger.kind != "deliver") and self._draw.random() < self._echo_share:
+            with self._conductor.undisturbed():
+                self._interventions.echo(action.replica, step.sent)
         if step.sent and trigger.kind in {"tick", "propose"} and self._draw.random() < self._old_reply_share:
             with self._conductor.undisturbed():
                 self._interventions.reply_with_old(action.replica, step.sent)
@@ -100,6 +116,8 @@ class Explorer:
             self._leaders ^= {replica}
             if replica in self._leaders:
                 return "elected"
+        if step.decided and self._conductor.nodes[replica].driver.sealed is not None:
+            return "sealed"
         if step.decided:
             new, self._known_writes = writes[self._known_writes :], len(writes)
             if any(command.session <= self._earlier_requests for _, command in new):
@@ -135,7 +153,10 @@ class Explorer:
     def _check_read(self, request: int, trigger: Action) -> None:
         causes = trace_read(self._execution.steps, request)
         unconfirmed = len(self._conductor.nodes) - len(causes.confirmers) >= self._conductor.majority
-        if unconfirmed and self.unconfirmed_read is None and self._is_worth_steering("read", trigger.detail):
+        if not unconfirmed or self.unconfirmed_read is not None:
+            return
+        is_sampled = self._execution.has_leases and self._draw.random() < LEASE_READ_SHARE
+        if self._is_worth_steering("read", trigger.detail) or is_sampled:
             self.unconfirmed_read = causes
 
     def _check_decisions(self) -> None:

@@ -60,6 +60,14 @@ class Interventions:
             weights[self._stall] = 1.5
         if step.received is not None:
             weights[self._duplicate] = 1
+        replica = step.action.replica
+        if self._conductor.nodes[replica].snapshot_request is not None:
+            weights[self._install] = 12 if step.wrote else 2
+        if step.applied:
+            weights[self._snapshot] = 1
+        if self._conductor.leads(replica):
+            weights |= {self._transfer: 0.7} if self._conductor.transfers else {}
+            weights |= {self._seal: 0.4} if self._conductor.seals else {}
         if self._conductor.crashes:
             weights[self._restart] = 2
             if step.wrote:
@@ -75,13 +83,60 @@ class Interventions:
             conductor.propose(replica)
         raise RoundInterrupted(replica if self._draw.random() < 0.7 else 0)
 
+    def _install(self, step: Step) -> None:
+        """Let a snapshot that was requested earlier arrive now, and then rely on what the replica has kept."""
+        self._conductor.install(step.action.replica)
+        if self._draw.random() < 0.3:
+            self._conductor.restart(step.action.replica)
+        self._depend_on(step.action.replica)
+
+    def _snapshot(self, step: Step) -> None:
+        """Truncate the log at once, and let old messages refer to what is gone."""
+        replica = step.action.replica
+        self._conductor.sync(replica)
+        self._conductor.execute(Action("snapshot", replica))
+        self._deliver_old(replica, self._draw.randrange(3), self._subject_of(step))
+
+    def _transfer(self, step: Step) -> None:
+        self.transfer_from(step.action.replica)
+
+    def transfer_from(self, leader: ReplicaId) -> None:
+        """Start a leadership transfer, and send requests to the leader before it ends. Its messages may come late."""
+        conductor, draw = self._conductor, self._draw
+        successor = draw.choice([replica for replica in conductor.nodes if replica != leader])
+        conductor.execute(Action("yield", leader, successor))
+        if successor not in conductor.group or draw.random() < 0.2:
+            conductor.tick(leader, 1.01)  # the transfer times out
+        self._interleave_requests(leader)
+
+    def _seal(self, step: Step) -> None:
+        self.seal_at(step.action.replica)
+
+    def seal_at(self, proposer: ReplicaId) -> None:
+        """Propose the end of the epoch, among other requests."""
+        if self._draw.random() < 0.4:
+            self._conductor.propose(proposer)
+        self._conductor.seal(proposer)
+        self._interleave_requests(proposer)
+
+    def _interleave_requests(self, replica: ReplicaId) -> None:
+        """Send a replica requests while what is in flight makes some progress, and perhaps end the round there."""
+        conductor, draw = self._conductor, self._draw
+        for _ in range(draw.randrange(3)):
+            conductor.drain(draw.randrange(4) * (conductor.majority - 1))
+            (conductor.read if draw.random() < 0.5 else conductor.propose)(replica)
+        if draw.random() < 0.5:
+            conductor.drain(draw.randrange(4) * (conductor.majority - 1))
+            raise RoundInterrupted(replica if draw.random() < 0.6 else 0)
+        conductor.drain()
+
     def _crash(self, step: Step) -> None:
         self._conductor.restart(step.action.replica)
         self._depend_on(step.action.replica)
 
     def _depend_on(self, replica: ReplicaId) -> None:
         """Often change the quorum, before the peers of a restarted replica can repair what it has forgotten."""
-        peers = [peer for peer in self._conductor.group if peer != replica]
+        peers = [peer for peer in self._conductor.group if peer != replica] or [0]
         if self._draw.random() < 0.5:
             self._conductor.drain(self._draw.randrange(3))
             raise RoundInterrupted(self._draw.choice(peers))
@@ -164,6 +219,21 @@ class Interventions:
         if types := self._feedback.replies_to(sent):
             subject = self._draw.choice(sent[: self._conductor.burst_max])
             self._deliver_old(replica, self._draw.choice((1, 2, 4)), subject, types)
+
+    def echo(self, replica: ReplicaId, sent: list[Packet]) -> None:
+        """Answer a replica's messages with each peer's last replies to an earlier ballot or incarnation of it.
+
+        Together they could form a quorum, which single old messages rarely do.
+        """
+        node, types = self._execution.nodes[replica], self._feedback.replies_to(sent)
+        present = node.incarnation, node.status.ballot
+        for (_, kind), packets in list(self._execution.inboxes[replica].items()):
+            if kind in types:
+                old = {(each.incarnation, each.ballot): each for each in packets if each.epoch == node.driver.epoch}
+                old.pop(present, None)
+                for packet in list(old.values())[-2:]:
+                    self._execution.world.count("search: old messages delivered")
+                    self._conductor.execute(packet.delivery)
 
     def _deliver_old(self, replica: ReplicaId, count: int, subject: Packet | None, types: Collection[str] = ()) -> None:
         """Deliver old messages to a replica, preferring new combinations of type, age and role.

@@ -42,6 +42,8 @@ class Node:
         self.state = AppliedPositions(total_order=spec.capabilities.total_order)
         self.snapshot = self.state.copy()
         self.now = 0.0
+        self.rate = 1.0
+        """The rate of its clock."""
         self.incarnation = 0
         self.queued: list[Event] = []
         self.reads: dict[int, Frontier] = {}
@@ -86,7 +88,7 @@ class Node:
 
     def take_snapshot(self) -> StepResult:
         """Take a snapshot, if the state has advanced. As in the node, earlier writes must be durable."""
-        if self.store.unsynced or covers(self._manifest.frontier, self.state.frontier):
+        if self.store.unsynced or self.driver.sealed or covers(self._manifest.frontier, self.state.frontier):
             return StepResult()
         self._manifest, self.snapshot = self.driver.manifest_at(self.state.frontier), self.state.copy()
         return self.driver.switch(self.now, self._manifest, installed=False)
@@ -95,12 +97,32 @@ class Node:
         """Answer the protocol's request with the peer's stored snapshot or a fresh one, if either is recent enough."""
         if self.store.unsynced or self.snapshot_request is None or self.snapshot_request.peer != peer.replica:
             return StepResult()
+        if peer.driver.epoch > self.driver.epoch:
+            return self.enter_epoch(peer)
         wanted, self.snapshot_request = joined(self.snapshot_request.frontier, self._manifest.frontier), None
         manifest, image = peer._manifest, peer.snapshot
-        if not covers(manifest.frontier, wanted) and covers(peer.state.frontier, wanted):
+        if not covers(manifest.frontier, wanted) and not peer.driver.sealed and covers(peer.state.frontier, wanted):
             manifest, image = peer.driver.manifest_at(peer.state.frontier), peer.state
         if not covers(manifest.frontier, wanted) or not self.driver.is_behind(manifest, self.state.frontier):
             return self.driver.step(self.now, [SnapshotUnavailable(peer.replica)])
         self._manifest, self.snapshot, self.state = manifest, image.copy(), image.copy()
         self.reads, self.grants = {}, []
         return self.driver.switch(self.now, manifest, installed=True)
+
+    def enter_epoch(self, peer: Node | None) -> StepResult:
+        """Enter the epoch that follows its seal or, without one, the later epoch of the peer's snapshot."""
+        sealed = self.driver.sealed
+        if self.store.unsynced:
+            return StepResult()
+        if sealed is not None:
+            assert isinstance(sealed.frontier, int)
+            self.state.add("", sealed.frontier)
+            manifest, image = self.driver.manifest_after_seal(""), self.state
+        elif peer is not None and peer.driver.epoch > self.driver.epoch:
+            manifest, image = peer._manifest, peer.snapshot
+        else:
+            return StepResult()
+        self._manifest, self.snapshot, self.state = manifest, image.copy(), image.copy()
+        self.store.clear()
+        self.queued, self.reads, self.grants, self.snapshot_request = [], {}, [], None
+        return self.driver.switch(self.now, manifest, installed=sealed is None)

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple, TypeAlias
 
-from replica.consensus.interface import Answer, Command, Configuration, Deliver, Footprint, ReplicaId
+from replica.consensus.frontiers import covers
+from replica.consensus.interface import Answer, Command, Configuration, Deliver, Footprint, ReplicaId, Sealed
 from replica.kv.batches import decode_results
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker, Ledger
@@ -36,7 +37,11 @@ class LogOracle:
     def __init__(
         self, configuration: Configuration, checker: InvariantChecker, ledgers: Mapping[ReplicaId, Ledger]
     ) -> None:
-        self._configuration = configuration
+        self._configurations = {configuration.epoch: configuration}
+        self._seals: dict[int, Sealed] = {}
+        """By the epoch that they end."""
+        self._decided_in: dict[int, int] = {}
+        """By epoch, the last position of a total order that was delivered in it."""
         self._checker = checker
         self._ledgers = ledgers
         self.decisions: dict[Slot, tuple[Command, ...]] = {}
@@ -65,13 +70,38 @@ class LogOracle:
         if command.session in self._refused and command.session in self._executed_at:
             raise Violation("definite refusals", f"{format_commands([command])} is both refused and decided")
 
-    def on_delivery(self, replica: ReplicaId, delivery: Deliver, state: AppliedPositions) -> None:
+    def on_seal(self, replica: ReplicaId, seal: Sealed, state: AppliedPositions) -> bool:
+        """Check that all replicas end an epoch alike, after all of its decisions. Return True for the first one."""
+        epoch = seal.configuration.epoch - 1
+        is_first = epoch not in self._seals
+        known = self._seals.setdefault(epoch, seal)
+        if known != seal:
+            raise Violation("one value per slot", f"r{replica} ends epoch {epoch} with {seal}, not with {known}")
+        assert isinstance(seal.frontier, int)
+        if (last := self._decided_in.get(epoch, 0)) >= seal.frontier:
+            raise Violation(
+                "one value per slot",
+                f"r{replica} ends epoch {epoch} at position {seal.frontier}, which delivered {last}",
+            )
+        if seal.frontier > state.end_of("") + 1:
+            raise Violation("prefixes", f"r{replica} ends epoch {epoch} at {seal.frontier} after {state.end_of('')}")
+        if is_first:
+            self._configurations[epoch + 1] = seal.configuration
+            self._checker.entered(seal.configuration)
+        return is_first
+
+    def on_delivery(self, replica: ReplicaId, delivery: Deliver, state: AppliedPositions, epoch: int) -> None:
         """Check a delivery before it is added to ``state``."""
         slot = delivery.object, delivery.position
+        self._decided_in[epoch] = max(self._decided_in.get(epoch, 0), delivery.position)
+        if epoch in self._seals and covers(delivery.position, self._seals[epoch].frontier):
+            raise Violation(
+                "one value per slot", f"r{replica} delivers position {delivery.position} after the end of epoch {epoch}"
+            )
         if not delivery.object and delivery.position != state.end_of("") + 1:
             raise Violation("prefixes", f"r{replica} delivers position {delivery.position} after {state.end_of('')}")
         if slot not in self.decisions:
-            self._decide(slot, delivery.commands)
+            self._decide(slot, delivery.commands, self._configurations[epoch])
         elif self.decisions[slot] != delivery.commands:
             raise Violation(
                 "one value per slot",
@@ -89,13 +119,13 @@ class LogOracle:
             if request.replica == replica and request.footprint.writes:
                 self.observed.add(slot)
 
-    def _decide(self, slot: Slot, commands: tuple[Command, ...]) -> None:
+    def _decide(self, slot: Slot, commands: tuple[Command, ...], configuration: Configuration) -> None:
         self.decisions[slot] = commands
         name, position = slot
         if name:
-            self._checker.decided_in(name, position, commands, self._configuration, self._ledgers)
+            self._checker.decided_in(name, position, commands, configuration, self._ledgers)
         else:
-            self._checker.decided(position, commands, self._configuration, self._ledgers)
+            self._checker.decided(position, commands, configuration, self._ledgers)
         for command in commands:
             if command.session in self._requests and command.session not in self._executed_at:
                 self._executed_at[command.session] = slot

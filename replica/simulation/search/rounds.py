@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId
 from replica.simulation.search.conductor import Conductor
-from replica.simulation.search.execution import Packet
 from replica.simulation.search.feedback import Feedback
 from replica.simulation.search.interventions import RECENT_STEPS, Interventions
 from replica.simulation.search.requests import operation_names
@@ -24,6 +23,8 @@ class Rounds:
         self._draw = draw = conductor.draw
         # Swarm testing: each schedule leaves some features out, because they would hide the effects of others.
         self._read_share = draw.choice((0.0, 0.15, 0.7)) if conductor.has_reads else 0.0
+        if conductor.execution.has_leases:
+            self._read_share = max(self._read_share, 0.3)
         self._snapshot_share = draw.choice((0.0, 0.15, 0.8))
         self._restart_share = draw.choice((0.0, 0.1, 0.3))
         self._unfinished_share = draw.choice((0.2, 0.6))
@@ -31,6 +32,10 @@ class Rounds:
         self._rival_share = draw.choice((0.0, 0.1, 0.5))
         self._late_share = draw.choice((0.05, 0.4))
         self._timeout_units = draw.choice((1.0, 3.0, 3.0, 15.0))
+        self._seal_share = draw.choice((0.0, 0.0, 0.0, 0.4)) if conductor.seals else 0.0
+        self._transfer_share = draw.choice((0.0, 0.0, 0.4)) if conductor.transfers else 0.0
+        self._backlog_max = draw.choice((1, 1, 4))
+        conductor.slow_snapshots = draw.random() < 0.4 * bool(self._snapshot_share)
         conductor.depth_first = draw.random() < 0.5
         conductor.batches = draw.random() < 0.25
         names = operation_names(conductor.execution.capabilities)
@@ -58,8 +63,14 @@ class Rounds:
         while draw.random() < self._read_share:
             self._read()
         for replica in conductor.group:
-            if draw.random() < self._snapshot_share:
+            if conductor.slow_snapshots and draw.random() < 0.3:
+                conductor.install(replica)
+            if draw.random() < self._snapshot_share * (0.6 if conductor.slow_snapshots else 1):
                 conductor.execute(Action("snapshot", replica))
+        if draw.random() < self._seal_share:
+            self._interventions.seal_at(proposer)
+        if draw.random() < self._transfer_share:
+            self._interventions.transfer_from(proposer)
         if conductor.has_leader and draw.random() < self._unfinished_share:
             self._leave_unfinished(proposer)
 
@@ -68,20 +79,15 @@ class Rounds:
         conductor = self._conductor
         conductor.connect(conductor.nodes)
         conductor.stalled.clear()
+        conductor.slow_snapshots = False
         muted, conductor.muted_type, conductor.loss = conductor.muted_type, "", 0.0
-        held = self._held(len(conductor.execution.steps))
+        held = conductor.held(len(conductor.execution.steps))
         conductor.in_flight.extend(packet for packet in held if packet.delivery.detail == muted)
         self._draw.shuffle(conductor.in_flight)
         if not conductor.in_flight or conductor.has_leader:
             for replica in conductor.nodes:
                 conductor.tick(replica, 0.1)
         conductor.drain()
-
-    def _held(self, steps: int) -> list[Packet]:
-        """Return the undelivered messages of the last ``steps`` to the group."""
-        conductor = self._conductor
-        sent = (packet for step in conductor.execution.steps[-steps:] for packet in step.sent)
-        return [packet for packet in sent if not packet.delivered and packet.delivery.replica in conductor.group]
 
     def _partition(self, isolated: ReplicaId) -> None:
         """Choose the replicas of the round, and what they find of the previous ones."""
@@ -93,7 +99,7 @@ class Rounds:
         replicas.sort(key=lambda replica: replica == isolated)
         conductor.connect(replicas[: conductor.majority] if isolated or draw.random() < 0.6 else replicas)
         if draw.random() < self._late_share:
-            conductor.in_flight.extend(packet for packet in self._held(RECENT_STEPS) if draw.random() < 0.5)
+            conductor.in_flight.extend(packet for packet in conductor.held(RECENT_STEPS) if draw.random() < 0.5)
         for replica in conductor.group:
             if draw.random() < (0.5 if replica in conductor.stalled else self._restart_share):
                 conductor.restart(replica)
@@ -120,14 +126,16 @@ class Rounds:
     def _leave_unfinished(self, proposer: ReplicaId) -> None:
         """Propose commands whose replies, or even whose first messages, are held back."""
         conductor, draw = self._conductor, self._draw
-        self._propose(proposer)
+        for _ in range(draw.randint(1, self._backlog_max)):
+            self._propose(proposer)
         if draw.random() < self._read_share:
             conductor.tick(proposer, 0.1)
-        if draw.random() < 0.4:
+        if draw.random() < 0.5:
             if draw.random() < 0.5:
                 conductor.propose(proposer)
+            reached = draw.sample(conductor.group, draw.choice((conductor.majority - 1, len(conductor.group))))
             for packet in list(conductor.in_flight):
-                if draw.random() < 0.8:
+                if packet.delivery.replica in reached and draw.random() < 0.9:
                     conductor.execute(packet.delivery)
 
     # ------------------------------------------------------------------------------------------------- with a leader
@@ -147,7 +155,19 @@ class Rounds:
         if draw.random() < 0.4:
             conductor.tick(leader, draw.choice((0.1, 0.4)))
             conductor.drain()
+        if conductor.execution.has_leases and conductor.leads(leader) and draw.random() < 0.4:
+            self._idle(leader)
         return leader
+
+    def _idle(self, leader: ReplicaId) -> None:
+        """Let a bare majority renew a lease, while the timers of the others, whose logs are current, run out."""
+        conductor = self._conductor
+        majority = sorted(conductor.group, key=lambda replica: replica != leader)[: conductor.majority]
+        for group in (conductor.nodes, majority, majority):
+            conductor.connect(group)
+            conductor.tick(leader, 0.5)
+            conductor.drain()
+        conductor.read(leader)
 
     def _read_at_deposed(self, leader: ReplicaId) -> None:
         """Read at the replicas that still take themselves for the leader, before more time passes for their leases."""
@@ -171,12 +191,15 @@ class Rounds:
             conductor.tick(leaders[0], draw.choice((0.1, 0.4)))
         elif draw.random() < 0.6:  # a campaign that was cut off continues
             favorites = [replica for replica in conductor.group if conductor.nodes[replica].status.leader is None]
-            held = self._held(2 * RECENT_STEPS)
+            held = conductor.held(2 * RECENT_STEPS)
             for replica in favorites:
                 conductor.in_flight.extend([packet for packet in held if packet.delivery.peer == replica][-1:])
         if favorites:
             conductor.drain()
-        return conductor.elect(next(filter(conductor.leads, favorites), conductor.group[0]))
+        others = [replica for replica in conductor.group if replica not in leaders]
+        return conductor.elect(
+            next(filter(conductor.leads, favorites), conductor.by_urgency(others or conductor.group)[0])
+        )
 
     def _start_rival(self) -> None:
         """Let a replica outside the group begin a campaign too. Its requests are held back once it has a new ballot."""
@@ -210,7 +233,7 @@ class Rounds:
         if draw.random() < self._rival_share:
             conductor.tick(draw.choice([replica for replica in conductor.nodes if replica != actor]), 3.0)
         for _ in range(2):  # the first timeout may only reveal what is missing
-            late = [packet for packet in self._held(4 * RECENT_STEPS) if packet.delivery.replica == actor]
+            late = [packet for packet in conductor.held(4 * RECENT_STEPS) if packet.delivery.replica == actor]
             conductor.tick(actor, self._timeout_units)
             replies = self._feedback.replies_to(conductor.in_flight)
             if draw.random() < self._late_share:  # the replies to an earlier attempt overtake those to this one

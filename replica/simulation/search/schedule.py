@@ -6,10 +6,22 @@ from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 
-from replica.consensus.interface import ReplicaId
+from replica.consensus.interface import Options, ReplicaId
 
 ActionKind: TypeAlias = Literal[
-    "deliver", "sync", "wait", "tick", "propose", "read", "restart", "snapshot", "install", "yield", "reset"
+    "deliver",
+    "sync",
+    "wait",
+    "tick",
+    "propose",
+    "read",
+    "restart",
+    "snapshot",
+    "install",
+    "yield",
+    "reset",
+    "seal",
+    "enter",
 ]
 
 
@@ -23,6 +35,8 @@ class Action(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     - ``restart``: it loses its unsynced writes. If ``detail`` is "power", its state also returns to its snapshot.
     - ``snapshot``, ``install``: it takes a snapshot, or gets the answer to its request for one.
     - ``yield``, ``reset``: it is asked to hand leadership to ``peer``, or has reconnected to ``peer``.
+    - ``seal``: it is asked to end its epoch, as for a member change. Each ``number`` proposes another configuration.
+    - ``enter``: it enters the next epoch by its seal, or else a later one by a snapshot of ``peer``.
     """
 
     kind: ActionKind
@@ -40,6 +54,10 @@ class Schedule(msgspec.Struct, frozen=True):
 
     seed: int
     actions: tuple[Action, ...]
+    options: Options | None = None
+    """The protocol's options; None for those of the plan."""
+    rates: tuple[float, ...] = ()
+    """The rate of each replica's clock, if they advance together; empty if all are exact."""
 
 
 class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,7 +67,11 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The budget of all schedules together."""
     crashes: bool = True
     clocks: bool = True
-    """Whether the clocks may diverge. Those of a protocol with leases never do."""
+    """Whether the clocks may diverge. Those of a protocol with leases do so only within its declared drift."""
+    varied: tuple[str, ...] = ()
+    """The options that each schedule draws again."""
+    seals: bool = False
+    """Whether epochs may end, as they do in a member change."""
     schedule: Schedule | None = None
     """If set, the search executes only this schedule."""
     drawn_with: str = ""

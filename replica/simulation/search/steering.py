@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from replica.consensus.interface import ReplicaId
 from replica.simulation.search.causes import ReadCauses
 from replica.simulation.search.conductor import Conductor
+from replica.simulation.search.interventions import RECENT_STEPS
 
 
 def commit_write(conductor: Conductor, group: Sequence[ReplicaId]) -> None:
@@ -18,7 +19,7 @@ def commit_write(conductor: Conductor, group: Sequence[ReplicaId]) -> None:
         conductor.sync(replica)
     observed = conductor.execution.oracle.observed
     known = len(observed)
-    for replica in sorted(group, key=conductor.leads, reverse=True):
+    for replica in conductor.by_urgency(group):
         proposer = conductor.elect(replica)
         conductor.propose(proposer, "put a")
         conductor.drain()
@@ -46,7 +47,12 @@ def overtake_read(conductor: Conductor, causes: ReadCauses) -> None:
         execution.execute(action)
     others = sorted(execution.nodes.keys() - causes.confirmers)
     if execution.shared_clock:  # a lease must also hold if one of its grantors restarts
-        conductor.restart(conductor.draw.choice(others))
+        for replica in conductor.by_urgency(others)[conductor.draw.randint(1, len(others)) :]:
+            conductor.restart(replica)
+    if conductor.draw.random() < 0.5:  # and if what is on its way to them arrives, such as a transfer of leadership
+        conductor.connect(others)
+        conductor.in_flight.extend(conductor.held(RECENT_STEPS // 4))
+        conductor.drain()
     commit_write(conductor, others)
     for action in causes.dependent:
         execution.execute(action)

@@ -53,6 +53,10 @@ class RecordStore:
         self.unsynced.clear()
         self._visible = dict(self._durable)
 
+    def clear(self) -> None:
+        """Discard all records, at the end of an epoch."""
+        self._visible, self._durable = {}, {}
+
     def holds(self, payload: bytes) -> bool:
         """Return True if a record that would survive a crash contains ``payload``."""
         return any(payload in record for record in reversed(self._durable.values()))

@@ -21,6 +21,8 @@ _DESCRIPTIONS: Final[dict[str, tuple[Kind, str]]] = {
     "restart": ("start", "starts"),
     "snapshot": ("disk", "is asked to take a snapshot"),
     "install": ("disk", "fetches a snapshot from r{0.peer}"),
+    "seal": ("fault", "is asked to end its epoch"),
+    "enter": ("disk", "enters a later epoch, if it knows of one"),
     "yield": ("fault", "is asked to yield to r{0.peer}"),
     "reset": ("fault", "reconnects to r{0.peer}"),
 }
@@ -55,6 +57,8 @@ def trace_result(world: World, node: Node, result: StepResult) -> None:
     for delivery in result.deliveries:
         place = f"{delivery.object}:{delivery.position}".removeprefix(":")
         trace.log(world.now, name, f"   applies {place}: {format_commands(delivery.commands)}", "apply")
+    if result.sealed is not None:
+        trace.log(world.now, name, f"   ends its epoch at position {result.sealed.frontier}", "apply")
     for grant in result.reads:
         trace.log(world.now, name, f"   grants request {grant.token} at {grant.frontier}", "client")
     for answer in result.answers:

@@ -79,7 +79,7 @@ class ProtocolCatalog:
 
     def __init__(self, specs: dict[str, ProtocolSpec]) -> None:
         self._specs = specs
-        self._codecs: dict[str, Codec] = {}
+        self._codecs: dict[int, Codec] = {}
 
     def find(self, name: str) -> ProtocolSpec:
         """Return the named specification. Raises `KeyError`."""
@@ -87,7 +87,7 @@ class ProtocolCatalog:
 
     def codec(self, spec: ProtocolSpec) -> Codec:
         """Return the codec for a specification."""
-        codec = self._codecs.get(spec.name)
+        codec = self._codecs.get(id(spec))
         if codec is None:
-            codec = self._codecs[spec.name] = Codec(spec)
+            codec = self._codecs[id(spec)] = Codec(spec)
         return codec

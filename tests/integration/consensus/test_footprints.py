@@ -8,6 +8,7 @@ from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.kv import operations as kv
 from replica.kv.footprints import BatchFootprints
+from replica.simulation import FaultProfile
 from replica.simulation.runner import Simulation, plan_of
 from tests.support.nodes import RequestRejected, eventually, nodes
 
@@ -54,7 +55,8 @@ async def test_a_node_passes_footprints(tmp_path, footprints):
 
 def test_the_simulator_passes_footprints(footprints):
     commands, reads = footprints
-    Simulation(plan_of(1, PLUGIN, 3, operations=100), PLUGIN, 3).run()
+    plan = plan_of(1, PLUGIN, 3, FaultProfile(switches=0.0), operations=100)  # the fixture sees every MultiPaxos
+    Simulation(plan, PLUGIN, 3).run()
     assert None not in commands + reads
     assert any(footprint.writes for footprint in commands)
     assert any(footprint.reads for footprint in reads)

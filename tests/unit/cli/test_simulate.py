@@ -318,3 +318,11 @@ def test_no_rate_is_printed_if_every_seed_fails(synod, monkeypatch):
     assert result.exit_code == 1
     assert "1 of 1 run failed" in result.stderr
     assert result.stdout.endswith(" s with 1 job\n")
+
+
+def test_failures_come_first_and_counters_only_on_request(synod):
+    arguments = ("--protocol", "raft", "--seeds", "0:4", "--operations", "30", "--faults", "crashes")
+    assert "starts " not in synod(*arguments).output
+    assert "\n  starts " in synod(*arguments, "--counters").output
+    output = synod(*arguments, "--bug", "vote counted before its sync", "--faults", "all").output
+    assert output.index("replay with") < output.index(" s with 1 job")

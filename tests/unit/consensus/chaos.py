@@ -12,8 +12,7 @@ from typing import TypeAlias
 
 from replica.consensus.interface import PeerReset, ProtocolSpec
 from replica.consensus.multipaxos import PROTOCOL
-
-from .story import Replica, Story
+from replica.simulation.story import Replica, Story
 
 Options: TypeAlias = dict[str, int | float | str | bool]
 

@@ -23,8 +23,7 @@ from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, PreA
 from replica.consensus.interface import Command, Footprint, Message, PeerReset, Proposed, ProtocolSpec
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import StepResult
-
-from .story import Replica, Story
+from replica.simulation.story import Replica, Story
 
 Name = tuple[str, int]
 """(object, position)."""

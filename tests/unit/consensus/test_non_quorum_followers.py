@@ -3,9 +3,9 @@
 import pytest
 
 from replica.consensus import multipaxos, raft
+from replica.simulation.story import Story
 
 from .epaxos_cluster import EPaxosCluster, write
-from .story import Story
 from .wpaxos_cluster import ObjectCluster
 
 

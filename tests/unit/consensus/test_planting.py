@@ -6,8 +6,7 @@ from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.planted import UnfilledGaps, planted
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.multipaxos.replication import Replication
-
-from .story import Story
+from replica.simulation.story import Story
 
 
 def test_a_bug_affects_only_the_instances_that_ask_for_it():

@@ -6,8 +6,7 @@ from collections import deque
 from statistics import mean
 
 from replica.consensus.registry import find_protocol
-
-from .story import Story
+from replica.simulation.story import Story
 
 STEP_S = 0.002
 

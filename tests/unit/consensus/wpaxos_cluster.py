@@ -18,8 +18,7 @@ from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import Add, AnyResult, Delete, Get, Put
-
-from .story import Replica, Story
+from replica.simulation.story import Replica, Story
 
 
 class ObjectReplica(Replica):

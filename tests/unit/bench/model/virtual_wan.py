@@ -7,7 +7,7 @@ from itertools import count
 from statistics import fmean
 
 from replica.consensus.interface import Command, Proposed, Received
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 WARM_UP_S = 5.0
 

@@ -9,7 +9,7 @@ from replica.consensus.bodega.planted import planted
 from replica.consensus.interface import ConfigurationError, Reason, Received
 from replica.consensus.multipaxos.messages import Accepted, Commit
 from replica.consensus.timing import require_overridable
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 from tests.unit.consensus.wide_area import WideArea
 
 

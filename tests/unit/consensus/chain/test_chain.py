@@ -10,7 +10,7 @@ import pytest
 from replica.consensus.chain import CRAQ
 from replica.consensus.chain.messages import CopyRequest, CurrentView, JoinReady, Pass
 from replica.consensus.interface import Command, Proposed, Received, SnapshotInstalled
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 
 def started_chain(n: int = 3, **options: int) -> Story:

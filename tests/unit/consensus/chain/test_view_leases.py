@@ -8,7 +8,7 @@ from replica.consensus.chain.messages import CommitQuery, Decided, LeaseGrant, L
 from replica.consensus.chain.planted import planted
 from replica.consensus.interface import ConfigurationError, Received
 from replica.consensus.slots.values import encode_batch
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 LEASE_S = 3.0
 

@@ -16,7 +16,7 @@ from replica.consensus.interface import Command, Configuration, Reason
 from replica.consensus.mencius import PROTOCOL as MENCIUS
 from replica.consensus.options import LogOptions
 from replica.consensus.sdpaxos import PROTOCOL as SDPAXOS
-from tests.unit.consensus.story import Story, payloads
+from replica.simulation.story import Story, payloads
 
 HEARTBEAT_S = LogOptions().heartbeat_s
 

@@ -4,7 +4,7 @@ import pytest
 
 from replica.consensus.membership import with_first_candidates
 from replica.consensus.registry import find_protocol
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 
 protocols = pytest.mark.parametrize("name", ["multipaxos", "raft", "pigpaxos"])
 

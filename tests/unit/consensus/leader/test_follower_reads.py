@@ -6,7 +6,7 @@ from replica.consensus import multipaxos, pigpaxos, raft
 from replica.consensus.interface import PeerReset, ReadRequested, Reason, Received, RejectRequest
 from replica.consensus.leader.planted import FOLLOWER_READ_BUGS, SCRIPTED_BUGS
 from replica.consensus.planting import with_bugs
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 
 REQUEST, REPLY = "ReadIndex", "ReadIndexReply"
 

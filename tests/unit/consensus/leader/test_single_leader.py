@@ -8,7 +8,7 @@ from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
 from replica.consensus.multipaxos import messages as paxos
 from replica.consensus.raft import PROTOCOL as RAFT
 from replica.consensus.raft import messages as raft
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 
 pytestmark = pytest.mark.parametrize("spec", [MULTIPAXOS, RAFT], ids=lambda spec: spec.name)
 

@@ -35,7 +35,7 @@ from replica.consensus.multipaxos.messages import (
 )
 from replica.consensus.slots.delivery import DELIVER_SLOTS_MAX
 from replica.consensus.slots.values import NOOP, Batch, Seal, decode_value, encode_batch, encode_seal, is_seal
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 
 # ------------------------------------------------------------------------------------------------------ the happy path
 

@@ -16,7 +16,7 @@ from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, Commit, Decided, Heartbeat, Prepare, Promised
 from replica.consensus.multipaxos.planted import BUGS, planted
 from replica.consensus.registry import available, find_protocol
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 Scenario = Callable[[ProtocolSpec], None]
 

@@ -7,7 +7,7 @@ from replica.consensus.multipaxos.messages import Accepted
 from replica.consensus.n2paxos import PROTOCOL
 from replica.consensus.n2paxos.messages import Forward
 from replica.consensus.n2paxos.planted import planted
-from tests.unit.consensus.story import Story, successor_of
+from replica.simulation.story import Story, successor_of
 
 WRITE = Command(b"write", session=7, sequence=1)
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from replica.consensus.interface import Command, ConfigurationError, CorruptRecord, Proposed, Reason
 from replica.consensus.null import PROTOCOL
 from replica.driver.manifest import SnapshotManifest
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 
 def alone(**options) -> Story:

@@ -1,7 +1,7 @@
 """Scripted test of relay selection in PigPaxos."""
 
 from replica.consensus.pigpaxos import PROTOCOL
-from tests.unit.consensus.story import Story
+from replica.simulation.story import Story
 
 
 def test_a_failed_follower_delays_no_round():

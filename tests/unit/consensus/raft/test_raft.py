@@ -35,7 +35,7 @@ from replica.consensus.raft.messages import (
 )
 from replica.consensus.raft.planted import BUGS, planted
 from replica.consensus.slots.values import NOOP, encode_batch
-from tests.unit.consensus.story import Replica, Story, successor_of
+from replica.simulation.story import Replica, Story, successor_of
 
 
 def cluster(n: int = 3, **arguments: Any) -> Story:

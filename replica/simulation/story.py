@@ -38,7 +38,7 @@ from replica.consensus.interface import (
     Write,
     Yield,
 )
-from replica.consensus.multipaxos import PROTOCOL
+from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.kv.features import SUPPORTED_LEVEL
@@ -54,10 +54,12 @@ class DiskReader:
         self._codec = codec
 
     def get(self, table: str, key: bytes) -> Record | None:
+        """Return the record, or None."""
         data = self._disk.view.get(table, {}).get(key)
         return None if data is None else self._codec.decode_record(table, data)
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
+        """Yield the records in a half-open range, ascending."""
         rows = self._disk.view.get(table, {})
         for key in sorted(key for key in rows if first <= key < last):
             yield key, self._codec.decode_record(table, rows[key])
@@ -73,6 +75,7 @@ class Disk:
         self.encode: Callable[[Record], bytes] = lambda record: b""
 
     def write(self, group: int, writes: list[Write]) -> None:
+        """Queue a write group."""
         self.unsynced.append((group, writes))
         self._apply(self.view, writes)
 
@@ -109,12 +112,15 @@ class FixedRandomness:
         self.fraction = fraction
 
     def random(self) -> float:
+        """Return the fraction."""
         return self.fraction
 
     def uniform(self, a: float, b: float, /) -> float:
+        """Return the point at that fraction of the interval."""
         return a + (b - a) * self.fraction
 
     def randrange(self, start: int, stop: int, /) -> int:
+        """Return the integer at that fraction of the range."""
         return start + int((stop - start) * self.fraction)
 
 
@@ -145,6 +151,7 @@ class Replica:
 
     @property
     def up(self) -> bool:
+        """Whether the process runs."""
         return self.running_driver is not None
 
     @property
@@ -160,10 +167,12 @@ class Replica:
 
     @property
     def driver(self) -> ProtocolDriver:
+        """The driver of the running process."""
         assert self.running_driver is not None, f"replica {self.id} is down"
         return self.running_driver
 
     def start(self) -> None:
+        """Start a new process, which recovers from the disk."""
         self.incarnation += 1
         spec = self.story.spec
         codec = Codec(spec)
@@ -190,10 +199,12 @@ class Replica:
             self.applied = self.snapshot
 
     def step(self, *events: Event) -> None:
+        """Step the protocol with the events, and with the timers that are due at `clock`."""
         if self.up:
             self.execute(self.driver.step(self.clock, list(events)))
 
     def execute(self, result: StepResult) -> None:
+        """Check the protocol, and execute the effects of a step."""
         self.driver.protocol.check()
         for send in result.sends:
             self.story.post(self.id, send)
@@ -224,15 +235,19 @@ class Replica:
     # Client and operator requests.
 
     def propose(self, *payloads: bytes) -> None:
+        """Submit a command for each payload."""
         self.step(Proposed(tuple(Command(payload) for payload in payloads)))
 
     def read(self, token: int) -> None:
+        """Request a linearizable read. `granted` gets its position under ``token``."""
         self.step(ReadRequested(token))
 
     def yields(self, successor: int | None = None) -> None:
+        """Ask the replica to transfer its leadership."""
         self.step(Yield(successor))
 
     def reconfigure(self, token: int, configuration: Configuration) -> None:
+        """Ask the replica to end the epoch."""
         self.step(Reconfigure(token, configuration))
 
     # Snapshots.
@@ -254,6 +269,7 @@ class Replica:
         return True
 
     def snapshot_unavailable(self, peer: int) -> None:
+        """Report that the peer cannot send the requested snapshot."""
         self.step(SnapshotUnavailable(peer))
 
     def next_epoch(self) -> None:
@@ -272,6 +288,7 @@ class Replica:
         self.execute(self.driver.switch(self.clock, manifest, installed=installed))
 
     def leads(self) -> bool:
+        """Return True if the replica is up and takes itself for the leader."""
         return self.up and self.driver.status().role == "leader"
 
 
@@ -282,7 +299,7 @@ class Story:
         self,
         n: int = 3,
         *,
-        spec: ProtocolSpec = PROTOCOL,
+        spec: ProtocolSpec = MULTIPAXOS,
         options: dict[str, int | float | str | bool] | None = None,
         zones: Iterable[str] = (),
         regions: Iterable[str] = (),
@@ -329,9 +346,18 @@ class Story:
     # The network.
 
     def post(self, sender: int, send: Send) -> None:
+        """Put a message in flight to each of its recipients."""
         epoch = self.replicas[sender].driver.epoch
         data = self.codec.encode(send.message)
         self.wires.extend((sender, to, epoch, data) for to in send.to)
+
+    def in_flight(self) -> list[tuple[int, int, Message]]:
+        """Return the waiting messages as (sender, recipient, message). `deliver` and `drop` take their indexes."""
+        return [(sender, to, self.codec.decode_message(data)) for sender, to, _, data in self.wires]
+
+    def drop(self, index: int) -> None:
+        """Lose one waiting message."""
+        del self.wires[index]
 
     def deliver_all(self) -> None:
         """Deliver messages until none are left."""
@@ -371,6 +397,7 @@ class Story:
                 self.cut |= {(replica, other), (other, replica)}
 
     def heal(self) -> None:
+        """Restore all links."""
         self.cut.clear()
 
     # Time.
