@@ -11,8 +11,17 @@ from rich.text import Text
 
 from bench.output import literal_text
 from bench.report.formatting import duration_text, mean_text
-from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline, remarks, standing_rows
+from bench.report.headlines import (
+    describe_caveats,
+    describe_noise,
+    describe_symbols,
+    headline,
+    metric_of,
+    remarks,
+    standing_rows,
+)
 from bench.report.impacts import has_impacts, impact_rows, region_title
+from bench.report.significance import MEAN_LATENCY
 from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
@@ -39,11 +48,12 @@ def print_brief(result_set: ResultSet, console: Console) -> None:
     views = experiments_of(with_display_names(result_set))
     print_headlines(views, console)
     for view in views:
-        if (view.calls or view.wide_area) and not any(run.faults for run in view.runs):
+        is_by_latency = metric_of(view) == MEAN_LATENCY
+        if (view.calls or view.wide_area) and is_by_latency:
             console.print()
             console.print(literal_text(f"{_lead_in(view, ', ')}mean ms:", "bold"))
             console.print(_latency_table(view))
-        elif has_impacts(view) and len(view.points) > 1:
+        elif has_impacts(view) and not is_by_latency and len(view.points) > 1:
             console.print()
             console.print(literal_text(f"{_lead_in(view, ', ')}longest wait:", "bold"))
             console.print(_wait_table(view))
