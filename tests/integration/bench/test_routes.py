@@ -7,6 +7,8 @@ import pytest
 from bench.report.request_shares import request_shares
 from bench.report.views import experiments_of
 from bench.results import read_results
+from bench.runs.attribution import read
+from deploy import Cluster
 from tests.integration.bench.runs_support import synod_bench
 
 pytestmark = pytest.mark.heavy
@@ -39,3 +41,24 @@ def test_equally_near_replicas_get_equal_shares(tmp_path, options, shares):
     output = synod_bench(*words, "--into", str(tmp_path)).output
     [view] = experiments_of(read_results(tmp_path))
     assert list(request_shares(view.points[0]).values()) == pytest.approx(shares, rel=0.1, abs=0.01), output
+
+
+@pytest.mark.slow
+def test_the_users_of_a_metadata_mix_stay_at_different_replicas(tmp_path):
+    words = "run --protocol mencius --workload training --in-flight 3 --seconds 4 --no-report"
+    synod_bench(*words.split(), "--into", str(tmp_path))
+    [view] = experiments_of(read_results(tmp_path))
+    assert min(request_shares(view.points[0]).values()) > 0.1  # a user's calls differ in their requests
+
+
+@pytest.mark.slow
+def test_a_running_cluster_gets_equal_shares(tmp_path):
+    cluster = Cluster.create(tmp_path / "cluster", base_port=0, protocol="mencius")
+    cluster.up()
+    try:
+        words = "run --rate 300 --seconds 3 --set keys=20 --no-ceilings --no-report"
+        synod_bench(*words.split(), "--endpoints", ",".join(cluster.endpoints), "--into", str(tmp_path / "results"))
+        counts = [read(entry).requests for entry in cluster.layout.replicas]
+    finally:
+        cluster.down()
+    assert min(counts) > 0.85 * sum(counts) / 3  # the reads after the run use one session
