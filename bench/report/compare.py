@@ -210,7 +210,8 @@ def _chosen(view: ExperimentView, label: str) -> Sequence[PointView]:
     return [point for point in view.points if label in {"", point.label}]
 
 
-def _compare_points(view: ExperimentView, first: PointView, second: PointView, *, paired: bool) -> Comparison:
+def _point_differences(first: PointView, second: PointView, *, paired: bool) -> list[str]:
+    """Return the reasons why two points get no ratio."""
     one, other = ((point.usable or point.runs)[0] for point in (first, second))
     differences = incomparable(one, other)
     if not paired and first.simulated and second.simulated and _digests_differ(one, other, "costs"):
@@ -227,6 +228,11 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
             differences.append(f"{point.label}: no measurements")
         elif point.mark == "violation":
             differences.append(f"{point.label}: consistency violation")
+    return differences
+
+
+def _compare_points(view: ExperimentView, first: PointView, second: PointView, *, paired: bool) -> Comparison:
+    differences = _point_differences(first, second, paired=paired)
     ratios: dict[str, Estimate | None] = {}
     if not differences:
         for name, of in _METRICS.items():

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from bench.report.formatting import duration_text, number, percent_text, ratio_text
-from bench.report.impacts import has_impacts, is_closed_loop, lost_regions
+from bench.report.impacts import has_impacts, hides_waits, is_closed_loop, lost_regions
 from bench.report.peaks import peak_limit, rank_peaks
 from bench.report.significance import (
     AFFECTED_SHARE,
@@ -114,7 +114,8 @@ def describe_symbols(views: Sequence[ExperimentView]) -> str:
 def metric_of(view: ExperimentView) -> Metric:
     """Return what decides an experiment. A sweep of the load is decided at both its ends."""
     # A slowdown may stay below the threshold of a delayed operation. The mean latency sees it, and an outage too.
-    if any(fault.kind in SLOWDOWNS for run in view.runs for fault in run.faults):
+    has_slowdown = any(fault.kind in SLOWDOWNS for run in view.runs for fault in run.faults)
+    if has_slowdown and not any(map(hides_waits, view.runs)):
         return MEAN_LATENCY
     if has_impacts(view):
         return AFFECTED_SHARE
@@ -181,7 +182,7 @@ def headline(view: ExperimentView) -> str:
     if not any(point.usable for point in view.points):
         return "No run has measurements."
     wording, (first, *others) = _Wording(view), _comparisons(view)
-    if others and not _sweeps_load(view):  # after an outage, the latency is news only if a target leads in it
+    if others and not _sweeps_load(view):  # after an outage, the latency is mentioned only if a target leads in it
         latencies = others[-1]
         has_lead = any(len(each.entries) > len(each.leaders) == 1 for _, each in latencies)
         others = [latencies] if has_lead and latencies[0][1].metric == MEAN_LATENCY else others[:-1]

@@ -11,7 +11,7 @@ import msgspec
 from bench.report.formatting import duration_text, percent_text
 from bench.report.views import ExperimentView, PointView
 from bench.results import RunResult
-from bench.results.records import FaultImpact
+from bench.results.records import STALL_MARGIN_MS, FaultImpact
 
 Clients: TypeAlias = Literal["all", "surviving", "lost"]
 """Selects clients by whether their region lost its replicas."""
@@ -99,6 +99,12 @@ def longest_wait_ms(run: RunResult, clients: Clients = "all") -> float:
         return max(impact.longest_wait_ms for impact in impacts_on(run, clients))
 
     return max(run.summary.max_ms, 1e3 * (run.summary.waiting_s or 0.0))
+
+
+def hides_waits(run: RunResult) -> bool:
+    """Return True if a closed loop's latencies lack its longest wait, which failed or ended after the measurement."""
+    is_closed = any(impact.time_share is not None for impact in run.impacts)
+    return is_closed and longest_wait_ms(run) > run.summary.max_ms + STALL_MARGIN_MS
 
 
 def recovery_ms(point: PointView) -> float | None:

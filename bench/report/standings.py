@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from bench.report.formatting import percent_text
+from bench.report.impacts import hides_waits
 from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Contrast, Doubt, Metric, contrast, mean_of
 from bench.report.views import PointView, leader_mismatch
 from bench.results import Estimate, Scalar
@@ -123,6 +124,8 @@ def _missing_load(point: PointView) -> str:
         served = {entry.region for entry in run.latencies}
         if starved := [region for region in run.client_shares if region not in served]:
             return f"no operation completed in {', '.join(starved)}"
+        if hides_waits(run):
+            return "its longest waits failed or outlasted the measurement"
     failed = sum(run.summary.unsuccessful for run in point.usable)
     share = failed / (failed + sum(run.summary.operations for run in point.usable))
     return f"{percent_text(share)} of its operations failed" if share > FAILED_SHARE_MAX else ""

@@ -319,6 +319,11 @@ class PointView(msgspec.Struct, kw_only=True):
         return any(run.cores_of_others >= BACKGROUND_CORES_MIN for run in self.usable)
 
     @property
+    def has_added_runs(self) -> bool:
+        """True if runs were added after the results had been seen."""
+        return any(run.sitting for run in self.usable)
+
+    @property
     def network_differs(self) -> bool:
         """True if the measured round trips deviated from the topology in any run."""
         return any(run.network is not None and not run.network.as_declared for run in self.usable)
@@ -406,7 +411,7 @@ class PointView(msgspec.Struct, kw_only=True):
             f"{failed} calls failed": failed,
             f"{unfinished} operations never ended": unfinished,
             "the swept load was not applied": any(map(_ignores_axis, runs)),
-            "number of runs not fixed beforehand": any(run.sitting for run in runs),
+            "number of runs not fixed beforehand": self.has_added_runs,
             "partial trace": any(run.partial_trace for run in runs),
             "a fault failed": any(fault.error for run in runs for fault in run.faults),
             "fault behind schedule": any(fault.is_late for run in runs for fault in run.faults),

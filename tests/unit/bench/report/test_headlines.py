@@ -449,6 +449,18 @@ def test_a_fault_without_effect_says_so(said):
     assert said(repeated([run, other])) == "a is disrupted least."
 
 
+def test_a_closed_loop_does_not_lead_by_waits_that_outlast_the_measurement(said):
+    slow = [FaultEvent(at_s=3.0, kind="slow")]
+    runs = [
+        run_result("x", name, faults=slow, impacts=[impact_of([(1.0, 1.01), (3.0, end)], callers=[1])], mean_ms=ms)
+        for name, end, ms in (("stuck", 12.0, 5.0), ("sound", 3.02, 10.0))
+    ]
+    assert said(repeated(runs)) == (
+        "sound is disrupted least. "
+        "Not ranked: stuck (in mean latency, its longest waits failed or outlasted the measurement)."
+    )
+
+
 def test_a_kill_that_leaves_a_target_slower_shows_in_the_ranking(tmp_path, said):
     impacts = [impact_of([(1.0, 1.01), (4.0, 4.2)])]  # too fast to count as delayed
     runs = [run_result("x", name, faults=KILL, impacts=impacts, mean_ms=ms) for name, ms in (("a", 150.0), ("b", 10.0))]
@@ -560,7 +572,7 @@ async def test_of_one_target_before_and_after_a_planted_slowdown_the_slower_neve
         run.faults = [fault for fault in run.faults if fault.kind == "kill"]  # as if the kill had caused the slowdown
     sentence = headline(replace(view, points=sides))
     assert not re.search("after (leads|is disrupted least)|equal within 5% in mean latency", sentence)
-    assert standing_rows(replace(view, points=sides))[-2][:2] == ("mean latency", "before")
+    assert ("mean latency", "before") in [row[:2] for row in standing_rows(replace(view, points=sides))]
 
 
 async def test_linearizable_read_modes_are_ranked_together_and_stale_reads_apart(tmp_path):
