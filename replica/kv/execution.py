@@ -7,7 +7,7 @@ The results of one batch share a size limit. Once they reach `RESULT_BYTES_MAX`,
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, cast, get_args
 
 import msgspec
 
@@ -43,7 +43,6 @@ from .operations import (
     OnBehalf,
     OpenSession,
     QuotaOperation,
-    QuotaOperationBase,
     QuotaRead,
     RaiseFeatureLevel,
     SessionClosed,
@@ -59,6 +58,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 _CHANGES_PRINCIPAL: Final = frozenset({OnBehalf, EnableAuth})
 """The operations with which even an anonymous command in an open cluster needs authorization."""
+
+_ON_QUOTAS: Final = frozenset(get_args(QuotaOperation))
 
 
 class Execution:
@@ -201,8 +202,8 @@ class Execution:
             return self._audit(index, denied)
         if isinstance(operation, AuthOperationBase):
             return self._apply_auth(index, operation)
-        if isinstance(operation, QuotaOperationBase):
-            return (yield from self._apply_quota(index, operation))
+        if type(operation) in _ON_QUOTAS:
+            return (yield from self._apply_quota(index, cast("QuotaOperation", operation)))
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open(self._history.feature_level)
             if owner := self._auth.session_owner(self._principal):

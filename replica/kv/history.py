@@ -468,7 +468,7 @@ class History:
             return self.at(key, self.revision)  # the write in progress has already changed this key
         if version == 0:
             return None
-        if isinstance(value, int):
+        if type(value) is not bytes:
             stored = self._stored(key, revision)
             if stored[0] != revision:
                 raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
