@@ -77,7 +77,7 @@ def _connect(options: dict[str, Any], name: str, shape: ClusterShape) -> Running
         raise click.UsageError("TLS needs the CA certificate: --tls-authority")
     if credentials.user and not credentials.token:
         raise click.UsageError("--user needs its password, in SYNOD_TOKEN or --token")
-    endpoints = ",".join(re.sub(r"^https?://|/$", "", each.strip()) for each in options["endpoints"].split(","))
+    endpoints = ",".join(re.sub(r"^(https?|synod)://|/$", "", each.strip()) for each in options["endpoints"].split(","))
     if not all(re.fullmatch(r"\S+:\d+", each) for each in endpoints.split(",")):
         raise click.UsageError(f"--endpoints: {options['endpoints']!r} is not of the form HOST:PORT,...")
     found = identify(endpoints, credentials, _RPCS[targets[0]] if targets else "etcd" if credentials.user else "")

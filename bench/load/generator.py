@@ -153,6 +153,8 @@ class GeneratorResult(msgspec.Struct, kw_only=True):
     canaries: Recording = msgspec.field(default_factory=Recording)
     sessions: int = 0
     """The number of replicas over which it spread its load."""
+    requests: list[int] = []
+    """The operations that it sent to each of its ``nearest_urls``, and last to its ``url``. The preload is left out."""
 
 
 def trace_shares(specs: Sequence[GeneratorSpec]) -> Sequence[RecordFile | None]:
@@ -174,6 +176,10 @@ def _create_spread_client(spec: GeneratorSpec) -> Client:
     in_flight = max(1, spec.in_flight // len(spec.nearest_urls))
     clients = [_create_client(msgspec.structs.replace(spec, url=url, in_flight=in_flight)) for url in spec.nearest_urls]
     return SpreadClient(Rotation(clients, _create_client(spec) if spec.spread == "reads" else None))
+
+
+def _take_requests(client: Client) -> list[int]:
+    return client.take_requests() if isinstance(client, SpreadClient) else []
 
 
 def _create_client(spec: GeneratorSpec) -> Client:
@@ -210,6 +216,7 @@ async def _generate(
                 client, stream, LatencyCollector(unmeasured, 1.0, open_loop=False), loaded, unmeasured
             ).load(spec.preload, reuse=spec.reuse)
         preload = loaded.finish(client.result)
+        _take_requests(client)
         _report(Progress(state="ready"))
         start = msgspec.json.decode(await start_line, type=Start).at
         window = window_of(spec.load, start)
@@ -234,6 +241,7 @@ async def _generate(
             recording=recorder.finish(client.result),
             loaded=preload,
             sessions=max(1, len(spec.nearest_urls)),
+            requests=_take_requests(client) or [measured.total + sum(measured.errors.values()), 0],
             cpu_user_s=used.ru_utime - usage.ru_utime,
             cpu_system_s=used.ru_stime - usage.ru_stime,
             memory_bytes=peak_resident_bytes(),

@@ -37,9 +37,9 @@ def spread_of(capabilities: Capabilities | None, consistency: str, workload: Wor
     return "reads" if reads_nearby and has_reads else ""
 
 
-def homes_of(nearest: Sequence[T], process: int, *, pinned: bool) -> list[T]:
-    """Return the replicas at which a region's generator has sessions. Each generator begins with another one."""
-    first = process % len(nearest)
+def homes_of(nearest: Sequence[T], first: int, *, pinned: bool) -> list[T]:
+    """Return the replicas at which a region's generator has sessions, beginning with the ``first``."""
+    first %= len(nearest)
     return [nearest[first]] if pinned else [*nearest[first:], *nearest[:first]]
 
 
@@ -58,12 +58,18 @@ class Rotation(Generic[T]):
         self.sessions = [*sessions] if writer is None else [writer, *sessions]
         self.replicas = len(sessions)
         """The number of replicas over which the load is spread."""
-        self._spread, self._writer, self._turns = sessions, writer, turns or Turns()
+        self.requests = [0] * (len(sessions) + 1)
+        """How often each of ``sessions`` was chosen, and last the ``writer``."""
+        self._choices = [*sessions] if writer is None else [*sessions, writer]
+        self._has_writer, self._turns = writer is not None, turns or Turns()
 
     def choose(self, operation: Any) -> T:
         if isinstance(operation, Get | Range):
-            return self._spread[next(self._turns.reads) % self.replicas]
-        return self._spread[next(self._turns.writes) % self.replicas] if self._writer is None else self._writer
+            index = next(self._turns.reads) % self.replicas
+        else:
+            index = -1 if self._has_writer else next(self._turns.writes) % self.replicas
+        self.requests[index] += 1
+        return self._choices[index]
 
 
 class SpreadClient(Client):
@@ -79,6 +85,12 @@ class SpreadClient(Client):
         while self._unopened:  # a retry must not open a client twice
             await self._unopened[0].open()
             del self._unopened[0]
+
+    def take_requests(self) -> list[int]:
+        """Return `Rotation.requests`, and count from zero again."""
+        counts = self._rotation.requests
+        self._rotation.requests = [0] * len(counts)
+        return counts
 
     def issue(self, operation: Any) -> asyncio.Future[Any]:
         client = self._rotation.choose(operation)

@@ -607,6 +607,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     """The figures before, during and after each fault; empty without faults, and in runs of 0.11.0 and earlier."""
     sessions: int = 0
     """The most replicas over which one generator spread its load; 0 in runs of 0.11.0 and earlier, which used one."""
+    requests_sent: dict[str, int] = {}
+    """The operations that were sent to each endpoint of a plug-in target or a running cluster, if they were spread."""
     sitting: int = 0
     """How often the directory had been extended when this run was planned."""
 

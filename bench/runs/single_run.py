@@ -27,7 +27,7 @@ from bench.runs.hosts import clock_records
 from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import MachineMeter, Meter
-from bench.runs.routes import Route, plan_routes
+from bench.runs.routes import Route, plan_routes, requests_by_endpoint
 from bench.runs.status_polling import create_poller
 from bench.runs.verification import has_canaries, verify, whole_max
 from bench.suites.faults import RECONFIGURATIONS, parse_faults
@@ -64,7 +64,10 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
         elif plan.experiment.faults and isinstance(target, PluginTarget):
             timeline = Timeline(parse_faults(plan.experiment.faults), PluginMembers(target))
         probe = Probe(target, timeline)
-        outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
+        routes = await asyncio.to_thread(plan_routes, plan, target, shaper)
+        outputs, window = await generate(stack, plan, target, shaper, routes=routes, timeline=timeline, probe=probe)
+        if target.cluster is None and not target.simulated:  # no replica's counter is read
+            run.requests_sent = requests_by_endpoint(target, routes, [each.requests for each in outputs])
         run.faults = target.fault_events() if timeline is None else timeline.events()
         _record_link_warnings(plan, run, shaper)
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
@@ -157,13 +160,12 @@ async def generate(
     target: Target,
     shaper: Shaper | None,
     *,
+    routes: Sequence[Route],
     timeline: Timeline | None = None,
     probe: Probe | None = None,
-    routes: Sequence[Route] = (),
 ) -> tuple[list[GeneratorResult], Window]:
     """Run the plan's load with the faults of ``timeline``, while ``probe`` samples resource usage."""
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
-    routes = routes or await asyncio.to_thread(plan_routes, plan, target, shaper)
     specs = [_spec(plan, target, routes[client], region, client) for client, region in enumerate(regions)]
     if target.simulated:
         outputs, window = await asyncio.to_thread(target.generate, specs)

@@ -132,7 +132,7 @@ def _connect_time_s(address: str) -> float:
     with suppress(OSError, ValueError):
         for _ in range(HANDSHAKES):
             began = time.monotonic()
-            with socket.create_connection(split_address(address.removeprefix("synod://")), PROBE_TIMEOUT_S):
+            with socket.create_connection(split_address(address), PROBE_TIMEOUT_S):
                 best_s = min(best_s, time.monotonic() - began)
     return best_s
 

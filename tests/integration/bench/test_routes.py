@@ -57,8 +57,47 @@ def test_a_running_cluster_gets_equal_shares(tmp_path):
     cluster.up()
     try:
         words = "run --rate 300 --seconds 3 --set keys=20 --no-ceilings --no-report"
-        synod_bench(*words.split(), "--endpoints", ",".join(cluster.endpoints), "--into", str(tmp_path / "results"))
+        synod_bench(
+            *words.split(), "--endpoints", "synod://" + ",".join(cluster.endpoints), "--into", str(tmp_path / "results")
+        )
         counts = [read(entry).requests for entry in cluster.layout.replicas]
     finally:
         cluster.down()
     assert min(counts) > 0.85 * sum(counts) / 3  # the reads after the run use one session
+    [view] = experiments_of(read_results(tmp_path / "results"))
+    assert request_shares(view.points[0]) == pytest.approx(dict.fromkeys(cluster.endpoints, 1 / 3), rel=0.1)
+
+
+PLUGIN = """
+from tests.support.line_store import LineClient, LineStore
+
+class Client(LineClient):
+    async def _ask(self, line):
+        with open({directory!r} + "/door-" + self.url.split(":")[2], "a") as log:
+            log.write(".")
+        return await LineClient(self.url.rpartition(":")[0], consistency="", timeout_s=1, options={{}})._ask(line)
+
+class Store(LineStore):
+    client = Client
+
+    def url(self, region):
+        return super().url(region) + ":main"
+
+    def nearest_urls(self, region):
+        return [LineStore.url(self, region) + ":" + door for door in "abc"]
+"""
+
+
+@pytest.mark.parametrize(("options", "doors"), [("", "abc"), pytest.param("--pinned", "a", marks=pytest.mark.slow)])
+def test_a_plugin_gets_equal_shares_at_the_urls_that_it_lists(tmp_path, options, doors):
+    (tmp_path / "doors.py").write_text(PLUGIN.format(directory=str(tmp_path)))
+    words = f"run --replicas 1 --rate 100 --seconds 1 --warm-up 0 --set keys=5 --no-ceilings --no-report {options}"
+    output = synod_bench(
+        *words.split(), "--target", f"{tmp_path}/doors.py:Store", "--into", str(tmp_path / "out")
+    ).output
+    counts = [path.stat().st_size for path in sorted(tmp_path.glob("door-?"))]
+    assert counts == pytest.approx([sum(counts) / len(doors)] * len(doors), abs=2)
+    [view] = experiments_of(read_results(tmp_path / "out"))
+    shares = {f"URL {number}": count / sum(counts) for number, count in enumerate(counts, 1)}
+    assert request_shares(view.points[0]) == pytest.approx(shares, rel=0.1)
+    assert "URL 1: " in output

@@ -30,6 +30,7 @@ from bench.results import (
 from bench.runs.ceilings import ceiling_of, missing_ceilings, record_null_baseline
 from bench.runs.planning import plan_suite
 from bench.runs.progress import SilentProgress
+from bench.runs.routes import Route
 from bench.runs.runner import CALIBRATION_S, Settings, SuiteInterrupted, _SuiteRunner
 from bench.runs.single_run import Probe, generate
 from bench.suites.config import ClusterShape, SuiteError, TargetEntry, parse_suite
@@ -190,7 +191,7 @@ async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
     )
     probe = Probe(target)
     async with AsyncExitStack() as stack:
-        await generate(stack, plan, target, None, probe=probe)
+        await generate(stack, plan, target, None, routes=[Route("memory:")], probe=probe)
     assert [stage.count for stage in probe.stages] == [7]
 
 
