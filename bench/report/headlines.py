@@ -223,12 +223,14 @@ def _points_at(view: ExperimentView, value: Scalar) -> list[PointView]:
     return [point for point in view.points if point.value == value]
 
 
-def _scope(view: ExperimentView, value: Scalar) -> str:
+def _scope(view: ExperimentView, *ends: Scalar) -> str:
+    """Name one value of the axis, or the range between two."""
+    value = " to ".join(map(str, ends))
     if view.axis not in LOAD_AXES:
         return f"at {view.axis_title} = {value}, "
     if view.axis.endswith("rate"):
-        return f"at {number(float(value))} operations/s, "
-    plural = "s" * (value != 1)
+        return f"at {' to '.join(number(float(end)) for end in ends)} operations/s, "
+    plural = "s" * (ends != (1,))
     return f"with {value} user{plural}, " if view.calls else f"with {value} operation{plural} at a time, "
 
 
@@ -310,8 +312,10 @@ class _Wording:
 
     def _span(self, stretch: Sequence[tuple[str, Standings]]) -> str:
         """Return the scope of consecutive comparisons."""
-        scope, last = stretch[0][0], stretch[-1][1].value
-        return scope if len(stretch) == 1 else f"{scope.removesuffix(', ')} to {last}, "
+        if len(stretch) == 1:
+            return stretch[0][0]
+        first, last = stretch[0][1].value, stretch[-1][1].value
+        return stretch[0][0].removesuffix(_scope(self._view, first)) + _scope(self._view, first, last)
 
     def _clause(self, standings: Standings) -> str:
         entries, leaders, metric = standings.entries, standings.leaders, standings.metric

@@ -79,7 +79,8 @@ def _finish_panels(grid: Any, count: int, title: str) -> None:
 def calls(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
     """Plot the mean latency of each call of a metadata mix, with one panel per region."""
     points = [point for label in view.labels if (point := view.at(label, value)) is not None and point.usable]
-    names, shown = view.region_names or [""], list(points[0].usable[0].call_shares)
+    names = view.region_names or [""]
+    shown = list(dict.fromkeys(call for point in points for call in point.usable[0].call_shares))
     columns = min(PANELS, len(names))
     rows = math.ceil(len(names) / columns)
     height = 0.8 / len(points)

@@ -616,3 +616,19 @@ def test_an_election_after_the_cluster_went_on_committing_is_no_recovery_from_th
         return fault.recovered_s
 
     assert (recovery_s(2.1), recovery_s(5.9)) == (6.5, None)
+
+
+@pytest.mark.parametrize(
+    ("axis", "loop", "scope"),
+    [
+        ("load.in_flight", "closed", "With 1 to 64 operations at a time"),
+        ("load.rate", "open", "At 1 to 64 operations/s"),
+    ],
+)
+def test_a_range_of_loads_names_its_unit_last(said, axis, loop, scope):
+    runs = [
+        run_result("x", label, load, axis=axis, faults=KILL, load={"loop": loop})
+        for label in "ab"
+        for load in (1, 8, 64)
+    ]
+    assert said(runs).startswith(f"{scope}, no clear winner")

@@ -7,7 +7,10 @@ import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
+from bench.report.combination import combine_results
 from bench.report.headlines import headline
+from bench.report.plot_selection import palette_of
+from bench.report.plots_by_region import calls
 from bench.report.views import experiments_of
 from bench.results import read_results, write_manifest
 from tests.unit.bench.result_fixtures import run_result, write_results
@@ -92,3 +95,11 @@ def test_one_figure_shows_several_directories_without_pooling_them(tmp_path, mon
     shutil.rmtree(tmp_path / "new")
     write_results(tmp_path / "new", [run_result("x", "a", 5, axis="workload.keys")])
     assert "no figure can show both" in CliRunner().invoke(bench, command).output
+
+
+def test_a_figure_of_two_metadata_mixes_shows_the_calls_of_both(tmp_path):
+    for name, call in (("a", "log_metrics"), ("b", "resolve_alias")):
+        write_results(tmp_path / name, [run_result("x", name, call_shares={call: 1.0})])
+    views = experiments_of(combine_results([read_results(tmp_path / name) for name in "ab"]))
+    [axes] = calls(views[0], palette_of(views), "").axes
+    assert [label.get_text() for label in axes.get_yticklabels()] == ["log_metrics", "resolve_alias"]
