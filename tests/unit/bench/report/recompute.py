@@ -117,6 +117,11 @@ class Run:
         count = math.ceil(round((self.last + self.load["cool_down_s"]) / width, 4))
         return list(pairwise([*(index * width for index in range(count)), math.inf]))
 
+    def mean_of_windows(self, first, last, region):
+        """Return the mean latency of what ended in the time windows that lie wholly between two times."""
+        whole = [(a, b) for a, b in self.windows() if first - 1e-9 <= a and b <= last + 1e-9]
+        return mean(weighted(self.ended(whole[0][0], whole[-1][1], region)))
+
     def phases(self):
         """Return the bounds, the throughput and the mean latency of each phase."""
         times = {round(at, 2) for each in self.faults for at in (each["time"], each.get("until") or math.inf)}

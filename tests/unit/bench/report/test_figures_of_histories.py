@@ -1,13 +1,16 @@
 """Every figure of the tables, plots, export and headlines is that which `recompute` finds in the whole histories.
 
-A column or a plot that is neither recomputed nor listed here fails the test.
+A column or a plot that is neither recomputed nor listed here fails a test, even if none of these runs shows it.
 """
 
+import ast
 import csv
 import html
 import math
 import re
-from statistics import fmean
+from functools import partial
+from pathlib import Path
+from statistics import fmean, median
 from types import SimpleNamespace
 
 import pytest
@@ -15,8 +18,10 @@ import tomli_w
 from click.testing import CliRunner
 
 from bench.cli import bench
+from bench.report import convergence, headlines, main_plot, phases, plot_selection, request_shares
 from bench.report.main_plot import ranking_plot
 from bench.report.plot_selection import palette_of, select_plots
+from bench.report.predictions import Model
 from bench.report.views import experiments_of
 from bench.results import read_results
 from bench.simulated.faults import KINDS
@@ -31,19 +36,28 @@ NOT_IN_A_HISTORY = {
     *("messages_per_operation", "cpu_us_per_operation", "busiest_cpu_us_per_operation", "client_cpu_us_per_operation"),
     *("failovers", "leader_probes", "fault_recovery_ms", "cluster could commit after", "elections", "slow paths"),
     *("share of the requests, by replica", "measured ms", "cores", "memory MiB", "disk written MiB/s"),
-    *("to peers MiB/s", "from peers MiB/s"),
+    *("to peers MiB/s", "from peers MiB/s", "local quorum, ms", "over measured links, ms", "predicted", "error"),
 }
-PLOTS_NOT_IN_A_HISTORY = {"resources", "stages", "slow-paths"}
+# The history of a metadata mix has only the operations on aliases, so it gives no figure of the calls.
+PLOTS_NOT_IN_A_HISTORY = {"resources", "stages", "slow-paths", "calls"}
+RECOMPUTED = {
+    *("figure", "ratio to the first", "operations/s", "mean ms", "p50 ms", "p99 ms", "seconds", "all clients"),
+    *("delayed", "failed", "time stalled", "disrupted for", "longest wait", "delayed means over"),
+    *("first 10 s, ms", "last 10 s, ms", "measured, ops/s", "measured, mean ms"),
+}
 # Settings, names and verdicts.
 NO_FIGURES = {
     *("folder", "run", "experiment", "target", "system", "protocol", "options", "replicas", "durability"),
     *("consistency", "topology", "driver", "simulated", "repetition", "seed", "started", "axis", "value", "sitting"),
     *("region", "kind", "latency_from", "verdict", "digests", "harness_limited", "failure", "shaping", "faults"),
     *("congestion_control", "fault_address", "caveats", "notes", "region_lost", "measured", "ranked by", "standing"),
-    *("clients in", "phase", "between", "and", "configured ms", "process", "role", "load"),
+    *("clients in", "phase", "between", "and", "configured ms", "process", "role", "swept", "call", "converged"),
+    *("results", "at", "bottleneck", "interface", "responder", "in flight", "values, bytes"),
 }
 
 TARGETS = ["raft", "epaxos"]
+EDGE_S = 1.0
+"""In place of the first and last ten seconds, so that a short run has a table of convergence."""
 PERCENTILES = {"p50_ms": 50, "p90_ms": 90, "p95_ms": 95, "p99_ms": 99, "p999_ms": 99.9, "p9999_ms": 99.99}
 FAULTS = {
     "drop": {"replica": 1, "peer": 2},
@@ -51,12 +65,15 @@ FAULTS = {
     "flaky": {"replica": 1, "loss": 0.2},
     "slow-disk": {"replica": 1, "delay_ms": 40},
 }
+SWEEPS = {"numbers": ("workload.writes", [0.2, 0.9]), "names": ("workload", ["uniform", "writes"])}
+"""Sweeps of something else than the load."""
 IN_CI = {("wan3", "open", "power-off"), ("", "closed", "sweep"), ("", "closed", "kill")}
+IN_CI |= {("wan3", "closed", "numbers"), ("", "open", "names")}
 CASES = [
     pytest.param(topology, loop, what, marks=[pytest.mark.slow] * ((topology, loop, what) not in IN_CI))
     for topology in ("", "wan3")
     for loop in ("open", "closed")
-    for what in ("none", "sweep", *(kind for kind in KINDS if kind != "heal"))
+    for what in ("none", "sweep", *SWEEPS, *(kind for kind in KINDS if kind != "heal"))
 ]
 
 
@@ -69,7 +86,11 @@ def experiment_of(topology, loop, what):
     if what == "sweep":
         axis, values = ("load.rate", [60, 240]) if loop == "open" else ("load.in_flight", [6, 12])
         load["seconds"] = 1.1
-        experiment["sweep"] = {"axis": axis, "values": values, "title": "load"}
+        experiment["sweep"] = {"axis": axis, "values": values, "title": "swept"}
+    elif what in SWEEPS:
+        axis, values = SWEEPS[what]
+        load["seconds"] = 2.6 if topology else 0.6
+        experiment["sweep"] = {"axis": axis, "values": values, "title": "swept"}
     elif what != "none":
         experiment["faults"] = [{"kind": what, "at_s": 1.23, "for_s": 1.4} | FAULTS.get(what, {"replica": 1})]
     return experiment
@@ -77,7 +98,8 @@ def experiment_of(topology, loop, what):
 
 @pytest.mark.usefixtures("unrendered_plots")
 @pytest.mark.parametrize(("topology", "loop", "what"), CASES)
-def test_every_figure_is_that_of_the_histories(tmp_path, topology, loop, what):
+def test_every_figure_is_that_of_the_histories(tmp_path, monkeypatch, topology, loop, what):
+    monkeypatch.setattr(convergence, "EDGE_S", EDGE_S)
     experiment = experiment_of(topology, loop, what)
     targets = [{"target": "simulated", "protocol": name, "label": name} for name in TARGETS]
     (tmp_path / "suite.toml").write_text(
@@ -95,9 +117,31 @@ def test_every_figure_is_that_of_the_histories(tmp_path, topology, loop, what):
     for name, expect in (("rows.csv", expected_row), ("series.csv", expected_window)):
         for row in csv.DictReader((tmp_path / name).read_text().splitlines()):
             check_export(row, expect(runs[row["run"]], row))
-    check_tables((tmp_path / "out/report.html").read_text(), points)
+    columns = check_tables((tmp_path / "out/report.html").read_text(), points)
     check_terminal(" ".join(output.split()), points)
-    check_plots(tmp_path / "out", points)
+    plots = check_plots(tmp_path / "out", points)
+    if topology and what == "numbers":
+        assert "last 10 s, ms" in columns
+        assert {"lines", "regions-along", "regions-over-time"} <= plots
+
+
+def test_every_column_of_the_page_is_recomputed_or_listed():
+    templates = Path(main_plot.__file__).with_name("templates")
+    page = (templates / "report.html.j2").read_text()
+    page += "".join((templates / name).read_text() for name in re.findall(r'include "(.*?)"', page))
+    titles = {*re.findall(r"<th\b[^>]*>([^<{]+)</th>", page)}
+    titles |= {*headlines.STANDING_TITLES, *phases.PHASE_TITLES, *request_shares.SHARE_TITLES}
+    assert titles - NO_FIGURES - NOT_IN_A_HISTORY == RECOMPUTED - {"all clients"}
+
+
+def test_every_plot_is_recomputed_or_listed():
+    kinds = {
+        family_of(re.sub(r"^f|\{.*\}|'", "", ast.unparse(node.args[0])))
+        for module in (main_plot, plot_selection)
+        for node in ast.walk(ast.parse(Path(module.__file__).read_text()))
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "PlotSpec"
+    }
+    assert kinds - PLOTS_NOT_IN_A_HISTORY == PLOT_CHECKS.keys()
 
 
 def invoke(command):
@@ -233,7 +277,7 @@ def check_tables(page, points):
             check_standings(rows, points, page)
             continue
         for index, row in enumerate(rows):
-            value = int(float(row["load"])) if "load" in row else ""
+            [value] = [each for each in values_of(points) if str(each) == row.get("swept", "").removesuffix(".0")]
             runs, baseline = points[row["target"], value], points[TARGETS[0], value]
             expected = expected_cells(row, runs, sum(each["target"] == row["target"] for each in rows[:index]))
             for title in figures:
@@ -245,6 +289,11 @@ def check_tables(page, points):
             if "verdict" in row:
                 check_text(row["verdict"], [sum(len(run.operations) for run in runs), 1])
     assert {"figure", "operations/s", "mean ms", "p99 ms"} <= seen
+    return seen
+
+
+def values_of(points):
+    return list(dict.fromkeys(value for _, value in points))
 
 
 def expected_cells(row, runs, occurrence):
@@ -255,6 +304,13 @@ def expected_cells(row, runs, occurrence):
             "seconds": [fmean(first), fmean(last)],
             "operations/s": [fmean(rate)],
             "mean ms": [fmean(known)] if known else [],
+        }
+    if "converged" in row:
+        return {
+            "first 10 s, ms": interval([run.mean_of_windows(0, EDGE_S, row["region"]) for run in runs]),
+            "last 10 s, ms": interval(
+                [run.mean_of_windows(run.last - EDGE_S, run.last, row["region"]) for run in runs]
+            ),
         }
     if "longest wait" in row:
         region = row.get("clients in", "").partition(" ")[0]
@@ -287,14 +343,14 @@ def expected_cells(row, runs, occurrence):
 
 def check_standings(rows, points, page):
     """Check each comparison's figures, and that the headline names as its leader only one with the best figure."""
-    values = sorted({value for _, value in points})
+    values = values_of(points)
     lost = ["ohio"] if "(lost)" in page else []
     headline = html.unescape(re.search(r'<p class="headline">(.*?)<', page)[1])
     assert len(re.findall(r"\.( |$)", headline.strip())) <= 2
     best = {"is disrupted least": set(), "leads in mean latency": set(), "leads in throughput": set()}
     for first, second in zip(rows[::2], rows[1::2], strict=True):
         title, samples = first["ranked by"], []
-        at = [value for value in values if re.search(rf"\b{value} operation", title)] or values
+        at = [value for value in values if re.search(rf"\b{value}( operation|,)", title)] or values
         for row in (first, second):
             runs = max((points[row["target"], value] for value in at), key=lambda runs: sum(rates(runs)))
             if title.endswith("affected load"):
@@ -335,12 +391,31 @@ def check_terminal(output, points):
 
 def check_plots(directory, points):
     [view] = views = experiments_of(read_results(directory))
+    check_predictions(view, points)
     palette = palette_of(views)
-    for plot in (ranking_plot(view, palette), *select_plots(view, palette)):
-        if plot.kind not in PLOTS_NOT_IN_A_HISTORY:
-            is_curve = plot.kind == "main" and len(points) > len(TARGETS)
-            check = PLOT_CHECKS["curve" if is_curve else plot.kind.partition("-")[0]]
-            check(SimpleNamespace(kind=plot.kind, axes=plot.draw().axes), points)
+    plots = [ranking_plot(view, palette), *select_plots(view, palette)]
+    for plot in plots:
+        if (family := family_of(plot.kind)) not in PLOTS_NOT_IN_A_HISTORY:
+            if family == "main" and view.numeric:
+                family = "curve" if view.axis.startswith("load.") else "lines"
+            PLOT_CHECKS[family](SimpleNamespace(kind=plot.kind, axes=plot.draw().axes), points)
+    return {plot.kind for plot in plots}
+
+
+def check_predictions(view, points):
+    """Check the measured side of the model's table. The model predicts no simulated run, so a stub does."""
+    regions = [SimpleNamespace(region=region, latency_ms=1.0) for region in view.region_names]
+    stub = SimpleNamespace(of=lambda _: SimpleNamespace(throughput=1.0, latency_ms=1.0, limit="", regions=regions))
+    rows = Model.compared(stub, view)
+    assert len(rows) >= len(points)
+    for row in rows:
+        runs = points[row.label, row.value]
+        latency_ms = fmean(means(runs, row.region)) if row.region else median(means(runs))
+        assert [row.measured_rate, row.measured_ms] == near([median(rates(runs)), latency_ms])
+
+
+def family_of(kind):
+    return kind.rstrip("0123456789-")
 
 
 def near(values):
@@ -353,6 +428,11 @@ def heights(axes):
 
 
 def check_main(plot, points):
+    if len(values_of(points)) > 1:
+        [axes] = plot.axes
+        of = rates if axes.get_ylabel().startswith("operations/s") else means
+        assert heights(axes) == near(fmean(of(runs)) for runs in points.values())
+        return
     everyone = points[TARGETS[0], ""][0].regions
     for axes in plot.axes:
         names = [label.get_text().split()[1] for label in plot.axes[-1].get_xticklabels()]
@@ -381,6 +461,32 @@ def check_curve(plot, points):
     for label, line in zip(TARGETS, [line for line in lines if line.get_linestyle() == ":"], strict=False):
         tails = [percentiles(runs, 99) for (name, _), runs in points.items() if name == label]
         assert list(line.get_ydata()) == near(tail and fmean(tail) for tail in tails)
+
+
+def check_along(axes, points, of):
+    """Check each target's line along the axis of a sweep."""
+    lines = [line for line in axes.lines if line.get_zorder() == 3]
+    for label, line in zip(TARGETS, lines, strict=True):
+        assert list(line.get_xdata()) == values_of(points)
+        assert list(line.get_ydata()) == near(fmean(of(points[label, value])) for value in values_of(points))
+
+
+def check_lines(plot, points):
+    for axes, of in zip(plot.axes, (rates, means), strict=True):
+        check_along(axes, points, of)
+
+
+def check_regions_along(plot, points):
+    for axes, region in zip(plot.axes, at_last_value(points)[0][0].regions, strict=True):
+        check_along(axes, points, partial(means, region=region))
+
+
+def check_regions_over_time(plot, points):
+    runs = [run for runs in at_last_value(points) for run in runs]
+    for axes, region in zip(plot.axes, runs[0].regions, strict=True):
+        for line, run in zip(axes.lines, runs, strict=True):
+            windows = [expected_window(run, {"from_s": first}) for first, _ in run.windows() if first < run.last]
+            assert list(line.get_ydata()) == near(each[f"mean_ms.{region}"] for each in windows)
 
 
 def at_last_value(points):
@@ -421,6 +527,9 @@ PLOT_CHECKS = {
     "bars": check_bars,
     "curve": check_curve,
     "regions": check_regions,
+    "lines": check_lines,
+    "regions-along": check_regions_along,
+    "regions-over-time": check_regions_over_time,
     "cdf": check_cdf,
     "timeline": check_timeline,
 }
