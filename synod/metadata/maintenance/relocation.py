@@ -21,6 +21,7 @@ from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MA
 from synod.metadata.model.arguments import as_text, as_uri, path_to_text
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.objects.file_registry import Registration, Release, path_of
+from synod.metadata.objects.properties import DETAILS_LOCATIONS
 from synod.metadata.storage.addresses import root_uri, split_address, to_address
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import decode_address, decode_object, encode
@@ -30,7 +31,7 @@ from synod.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OBJECTS: Final = 16
 
-_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS_PROPERTY: ("source", "storage_location", "artifact_uri")}
+_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS_PROPERTY: DETAILS_LOCATIONS}
 
 
 class RelocationReport(msgspec.Struct, kw_only=True):

@@ -49,11 +49,16 @@ _WEIGHT: Final = re.compile(r"-?(?:\d{0,3}|\d*\.\d*)(?:[eE][+-]?\d+)?")
 _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
 
-# A quotation mark ends a URL, as in JSON, where the next value may be an address.
-_URL_PASSWORD: Final = re.compile(r'(://[^\s:/"]*:)[^\s/"]+(?=@)')
+# A quotation mark ends a URL, as in JSON, where the next value may be an address. A port is no password, and neither
+# is the tag of an image before its digest.
+_URL_PASSWORD: Final = re.compile(
+    r"""(://[^\s:/"]*:)(?!\d{1,5}(?:\?[\w.-]+=|'[,>]))[^\s/"]+(?=@(?!sha\d+:[0-9a-f]{32}))"""
+)
 # Git hosts take a token in place of the user. Other schemes have no secret there, as in ``abfs://container@account``.
 _URL_TOKEN: Final = re.compile(r'(https?://)[^\s:/?#@"]+(?=(?::(?:x-oauth-basic)?)?@)', re.IGNORECASE)
-_URL_QUERY: Final = re.compile(r'(://[^\s?"]*+)(\?[^\s"]*)')
+# JDBC's parameters follow the host after a semicolon. A URL without any matches too, which keeps the search linear.
+_URL_QUERY: Final = re.compile(r'(://(?:[^\s?"/;]*+(?=;)|[^\s?"]*+))((?:[?;](?:[^\s"\\]|\\++(?!"))*+)?)')
+_ESCAPED_AMPERSAND: Final = re.compile(r"(&amp;|(?<!\\)\\++u0026)")
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
     r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
@@ -108,14 +113,21 @@ def redact_urls(text: str) -> str:
         return text
     for credentials in (_URL_TOKEN, _URL_PASSWORD):
         text = credentials.sub(rf"\1{REDACTED}", text)
-    return _URL_QUERY.sub(lambda url: url[1] + _redact_text(url[2]), text)
+    return _URL_QUERY.sub(lambda url: url[1] + _redact_query(url[2]), text)
+
+
+def _redact_query(query: str) -> str:
+    """Mask a URL's parameters, whose separators may be escaped for HTML or JSON."""
+    parts = _ESCAPED_AMPERSAND.split(query)
+    parts[::2] = [_redact_text(f"&{part}")[1:] for part in parts[::2]]
+    return "".join(parts)
 
 
 def redact_nested_urls(value: Any) -> Any:
     """Apply `redact_urls` to each text in a JSON value. A value without secrets is returned itself."""
     if isinstance(value, dict):
-        masked = {key: redact_nested_urls(inner) for key, inner in value.items()}
-        return value if all(masked[key] is inner for key, inner in value.items()) else masked
+        masked = {redact_nested_urls(key): redact_nested_urls(inner) for key, inner in value.items()}
+        return value if all(key in masked and masked[key] is inner for key, inner in value.items()) else masked
     if isinstance(value, list):
         items = [redact_nested_urls(item) for item in value]
         return value if all(new is old for new, old in zip(items, value, strict=True)) else items

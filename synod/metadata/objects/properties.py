@@ -34,8 +34,11 @@ INDEXABLE: Final[frozenset[ValueType]] = frozenset({"int", "float", "str", "bool
 INDEXABLE_ATTRIBUTES: Final = frozenset({"uri", "digest"})
 """Artifact attributes that a type may index."""
 
-_LOCATIONS: Final = frozenset({MANIFEST, ARTIFACT_URI, DETAILS_PROPERTY})
-"""These say where files are, so masking would make the files unreadable. A secret is refused before it gets here."""
+DETAILS_LOCATIONS: Final = ("source", "storage_location", "artifact_uri")
+"""The fields of `DETAILS_PROPERTY` that say where files are."""
+
+_LOCATIONS: Final = (MANIFEST, ARTIFACT_URI)
+"""Masking these, or `DETAILS_LOCATIONS`, would make files unreadable. Synod's callers refuse a secret in them."""
 
 
 def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, ValueType]:
@@ -113,7 +116,12 @@ def validate_custom(custom: Mapping[str, Any] | None, *, exact: bool = False) ->
     for name in custom:
         validate_text("a property's name", name, PROPERTY_NAME_BYTES_MAX)
     values = {name: None if value is None else validate_json(name, value) for name, value in custom.items()}
-    return values if exact else without_url_secrets(values, keep=_LOCATIONS)
+    if exact:
+        return values
+    if not isinstance(details := values.get(DETAILS_PROPERTY), dict):
+        return without_url_secrets(values, keep=_LOCATIONS)
+    values[DETAILS_PROPERTY] = without_url_secrets(details, keep=DETAILS_LOCATIONS)  # a user may choose this name too
+    return without_url_secrets(values, keep=(*_LOCATIONS, DETAILS_PROPERTY))
 
 
 def merge_properties(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

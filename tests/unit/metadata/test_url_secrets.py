@@ -8,6 +8,8 @@ from replica.client import connect
 from synod.metadata import Metadata
 from synod.metadata.mlflow.api.entities import Dataset, DatasetInput, Pair
 from synod.metadata.mlflow.api.errors import MlflowError
+from synod.metadata.model import redaction
+from synod.metadata.model.errors import RunLost
 from synod.metadata.model.redaction import redact_urls
 from tests.unit.metadata.mlflow.importer.mlflow_sources import FIRST, MORE, bring, census, checked_store, database
 
@@ -81,3 +83,55 @@ async def test_an_import_from_mlflow_is_masked_and_can_be_repeated(store, tmp_pa
 def test_a_url_in_json_ends_at_its_quotation_mark():
     text = json.dumps({"a": ["http://host", "x@y"], "b": "http://host:80", "c": "x@y"}, separators=(",", ":"))
     assert redact_urls(text) == text
+
+
+def test_names_in_a_value_a_property_named_mlflow_and_a_reason_are_masked():
+    with connect("memory:") as connected:
+        md = Metadata(connected)
+        md.define_type("Data")
+        md.define_type("Train", kind="execution")
+        for given in ({"sizes": {URL: 1}}, {"mlflow": URL}, {"mlflow": {"tracking_uri": URL}}):
+            assert md.put_artifact("Data", custom=given).custom == json.loads(json.dumps(given).replace(URL, MASKED))
+        with pytest.raises(RunLost), md.execution("Train") as run:
+            md.cancel(run.id, f"{URL} is gone")
+        assert md.get(run.id).error == f"{MASKED} is gone"
+        assert leaks(connected.range("")) == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "docker://python:3.11@sha256:" + "0" * 64,
+        "http://host:8080?owner=ada@example.org",
+        "['http://host:80','ada@example.org']",
+        "<a href='http://host:80'>ada@example.org</a>",
+        "abfs://container@account.dfs.core.windows.net/a;token=the",
+        "ssh://git@host:22/a",
+    ],
+)
+def test_what_only_resembles_a_secret_is_kept(text):
+    assert redact_urls(text) == text
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "postgresql://ada:HIDDEN@host/a",
+        "jdbc:sqlserver://host:1433;user=ada;password=HIDDEN;encrypt=true",
+        r"https://host/a?sv=1\u0026sig=HIDDEN\u0026token=HIDDEN\u0026sp=r",  # as Go writes JSON
+        "https://host/a?sv=1&amp;sig=HIDDEN&amp;sp=r",
+        json.dumps(json.dumps({"url": "https://host/a?token=HIDDEN"})),
+    ],
+)
+def test_only_the_secret_is_replaced(text):
+    assert redact_urls(text) == text.replace("HIDDEN", "REDACTED")
+
+
+def test_a_password_may_begin_like_a_port():
+    assert redact_urls("postgresql://ada:123?a#b'c@host/a") == "postgresql://ada:REDACTED@host/a"
+
+
+def test_a_list_of_urls_without_spaces_is_read_once():
+    """A search that failed at its end would start again at each of them, which took ten seconds."""
+    text = "s3://bucket/a," * 1000
+    assert [found.span() for found in redaction._URL_QUERY.finditer(text)] == [(2, len(text))]

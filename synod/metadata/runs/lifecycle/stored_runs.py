@@ -16,6 +16,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
 from synod.metadata.model.arguments import id_of, storable_text
 from synod.metadata.model.errors import WrongState
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.params import read_params
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.staging import roll_back_dead
@@ -62,7 +63,8 @@ class StoredRuns:
 
         Raises `WrongState` unless it is an unfinished run.
         """
-        ended = await end_run(self._backend, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
+        error = redact_urls(storable_text(reason))[:ERROR_CHARACTERS_MAX]
+        ended = await end_run(self._backend, id_of(ref), CANCELED, error)
         if ended is None:
             found = await self._backend.reader.get(ref, at=self._db.newest_revision)
             raise WrongState(f"{found.label} is {getattr(found, 'state', 'a context')}, and not an unfinished run")
