@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from heapq import merge
 from pathlib import Path
-from typing import Final
 
 from replica.consensus.interface import ProtocolSpec, Put, bounded_key, object_of
 from replica.driver.manifest import META_TABLE
@@ -18,9 +16,6 @@ from replica.kv.restore import restore, restore_objects
 from replica.kv.store import Store
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
 from replica.storage.snapshots.backup import BackupError, BackupReader
-
-_HASHED_KEY: Final = re.compile(rb"[0-9a-f]{64}#{187}")
-"""What `bounded_key` returns for a long key."""
 
 
 class VerifiedBackup:
@@ -38,14 +33,10 @@ class VerifiedBackup:
             for item in reader.items():
                 if header.per_key:
                     self.revision = max(self.revision, item.mod_revision)
-                    self.hashed_keys += self.is_hashed(item.key)
+                    self.hashed_keys += header.is_hashed(item.key)
                 if not 0 < item.create_revision <= item.mod_revision <= self.revision or item.version < 1:
                     raise reader.damage(f"key {item.key!r} has impossible revisions")
             self.footer = reader.footer
-
-    def is_hashed(self, key: bytes) -> bool:
-        """Return True if ``key`` is the digest of a long key."""
-        return self.header.hashed_keys and _HASHED_KEY.fullmatch(key) is not None
 
 
 class Seed:
@@ -112,5 +103,5 @@ class Seed:
             registers = AtomicRegisters() if self._spec.capabilities.compare_and_set else PlainRegisters()
             with BackupReader(self._backup.path) as reader:
                 for item in reader.items():
-                    key = item.key if self._backup.is_hashed(item.key) else bounded_key(item.key)
+                    key = item.key if self._backup.header.is_hashed(item.key) else bounded_key(item.key)
                     yield Put(codec.table, key, codec.initial(registers.record_of(item)))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, aclosing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from replica.backup.prefix_restore import Outcome, PrefixRestore
     from replica.client import AsyncStore, KeyValue
 
-Pages = Callable[[], AsyncIterator[Sequence["KeyValue"]]]
+Pages = Callable[[], AsyncGenerator[Sequence["KeyValue"], None]]
 
 
 @click.command("restore-prefix", epilog=EXIT_STATUS_HELP)
@@ -92,18 +92,18 @@ def restore_prefix(
         sys.exit(NOT_FOUND)
 
 
-async def _read_revision(store: AsyncStore, prefix: bytes, revision: int) -> AsyncIterator[Sequence[KeyValue]]:
+async def _read_revision(store: AsyncStore, prefix: bytes, revision: int) -> AsyncGenerator[Sequence[KeyValue], None]:
     items = store.range(prefix, revision=revision)
     while page := await items.page():
         yield page
 
 
-async def _read_backup(file: Path, prefix: bytes) -> AsyncIterator[Sequence[KeyValue]]:
+async def _read_backup(file: Path, prefix: bytes) -> AsyncGenerator[Sequence[KeyValue], None]:
     from replica.storage.snapshots.backup import BackupReader
 
     with BackupReader(file) as reader:
         for page in reader.pages():
-            yield [item for item in page if item.key.startswith(prefix)]
+            yield [item for item in page if item.key.startswith(prefix) and not reader.header.is_hashed(item.key)]
             if page and page[-1].key[: len(prefix)] > prefix:
                 return
 
@@ -114,14 +114,19 @@ def _check_backup(job: PrefixRestore, file: Path, prefix: bytes) -> list[str]:
     from replica.storage.snapshots.backup import BackupReader
     from synod.metadata.storage.discovery import PrefixDetector
 
-    detector = PrefixDetector()
+    detector, hashed = PrefixDetector(), 0
     with BackupReader(file) as reader:
         if reader.header.behind:
             click.echo(printable(f"Warning: {describe_lag(reader.header)}"), err=True)
         for item in reader.items():
             detector.add(item.key, item.value)
-            if item.key.startswith(prefix):
+            if reader.header.is_hashed(item.key):
+                hashed += 1
+            elif item.key.startswith(prefix):
                 job.target_of(item.key)
+    if hashed:
+        problem = f"the backup has only the digest of {counted(hashed, 'long key')}, whose prefix is unknown"
+        click.echo(f"Warning: {problem}. Only `synod restore` brings such keys back", err=True)
     return detector.prefixes
 
 
@@ -159,7 +164,8 @@ async def _run(job: PrefixRestore, pages: Pages, *, dry_run: bool) -> None:
     from replica.client import SynodError
 
     try:
-        await job.run(pages())
+        async with aclosing(pages()) as earlier:
+            await job.run(earlier)
     except SynodError:
         if not dry_run and (written := job.counts[Outcome.CREATED] + job.counts[Outcome.OVERWRITTEN]):
             click.echo(f"{counted(written, 'key')} restored so far; the same command continues the restore", err=True)

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -56,6 +57,9 @@ _HEADER_KIND: Final = 1
 _KEYS_KIND: Final = 2
 _FOOTER_KIND: Final = 3
 
+_HASHED_KEY: Final = re.compile(rb"[0-9a-f]{64}#{187}")
+"""What `bounded_key` returns for a long key."""
+
 
 class BackupError(StorageError):
     """A backup cannot be written or read."""
@@ -87,6 +91,10 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     """The artifact roots and the retention policy, in key order."""
     key_bound_leases: tuple[int, ...] = ()
     """Those of ``leases`` that end with their last key."""
+
+    def is_hashed(self, key: bytes) -> bool:
+        """Return True if a key of this backup is the digest of a long key."""
+        return self.hashed_keys and _HASHED_KEY.fullmatch(key) is not None
 
 
 class BackupFooter(msgspec.Struct, frozen=True, array_like=True):

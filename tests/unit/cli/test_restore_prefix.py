@@ -9,6 +9,8 @@ from click.testing import CliRunner
 from replica.backup import prefix_restore
 from replica.backup.prefix_restore import Outcome, PrefixRestore
 from replica.client import AsyncStore, KeyValue, Unavailable, connect, connect_async
+from replica.consensus.interface import bounded_key
+from replica.storage.snapshots.backup import BackupHeader, write_backup
 from synod.cli import main
 from synod.metadata import Metadata
 
@@ -141,3 +143,12 @@ async def test_a_value_that_is_written_during_the_restore_is_kept():
             (job := PrefixRestore(store, b"a", b"a", overwrite=False, dry_run=False)).run(pages()), 60
         )
         assert (job.counts, (await get("a")).value) == ({Outcome.DIFFERENT: 1}, b"new")
+
+
+def test_the_digest_of_a_long_key_is_not_restored_as_a_key(url, tmp_path):
+    digest = bounded_key(b"app/" + b"x" * 300)
+    header = BackupHeader(2, "c", 0, "abd", per_key=True, hashed_keys=True)
+    write_backup(tmp_path / "backup", header, [KeyValue(key, b"old", 1, 1, 1) for key in (digest, digest[:1] + b"x")])
+    output = run(url, "restore-prefix", digest[:1].decode(), "--from", tmp_path / "backup")
+    assert "only the digest of 1 long key" in output
+    assert contents(url) == {digest[:1].decode() + "x": "old"}
