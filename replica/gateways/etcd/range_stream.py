@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import AsyncIterator
 from functools import partial
+from itertools import accumulate
 from typing import Final
 
 from replica.gateways.store import Store
@@ -24,7 +26,7 @@ from .responses import Body
 from .services import Method, SerializedMessage
 
 CHUNK_BYTES: Final = 512 << 10
-"""A chunk ends with the page that reaches this size, so it stays below the 4 MiB that gRPC's clients accept."""
+"""A chunk ends with the key that reaches this size, so it stays below the 4 MiB that gRPC's clients accept."""
 
 
 class RangeStreams:
@@ -72,6 +74,8 @@ class _Chunks:
     def __init__(self, store: Store, interval: Interval, revision: int, request: pb.RangeRequest) -> None:
         self._store, self._interval, self._revision, self._request = store, interval, revision, request
         self._pages = store.interval(*interval, revision)
+        self._unsent: list[kv.KeyValue] = []
+        """The rest of the last page."""
         self._sent = 0
         self.is_done = False
 
@@ -81,7 +85,7 @@ class _Chunks:
         while body.size < CHUNK_BYTES and not self.is_done:
             if request.count_only or 0 < limit == self._sent:
                 count = await self._count()
-            elif page := await anext(self._pages, None):
+            elif page := await self._take(CHUNK_BYTES - body.size):
                 page = page[: limit - self._sent] if limit else page
                 body.add(encoded := encode_items(page, KVS, values=not request.keys_only))
                 self._store.engine.slicer.charge(len(page) // ENCODED_ITEMS_PER_COST + len(encoded) // COST_BYTES)
@@ -95,6 +99,13 @@ class _Chunks:
         response = Body()
         response.add_message(pb.RangeStreamResponse.RANGE_RESPONSE_FIELD_NUMBER, body)
         return b"".join(response.chunks)
+
+    async def _take(self, size: int) -> list[kv.KeyValue]:
+        """Return the next items, up to the one that reaches ``size`` bytes. A page of recent writes may be larger."""
+        items = self._unsent or await anext(self._pages, None) or []
+        end = bisect_left(list(accumulate(len(each.key) + len(each.value) for each in items)), size) + 1
+        self._unsent = items[end:]
+        return items[:end]
 
     async def _count(self) -> int:
         history = self._store.history

@@ -6,6 +6,7 @@ import pytest
 
 from replica.gateways.etcd import range_stream
 from replica.gateways.etcd.ranges import is_filtered
+from replica.kv import operations as kv
 from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.gateways.gateway_support import put
@@ -57,6 +58,18 @@ async def test_the_merged_chunks_equal_the_response_of_range(alone, monkeypatch)
                 most_chunks, limited = max(most_chunks, chunks), limited + getattr(actual, "more", 0)
     assert most_chunks > 2
     assert limited > 5
+
+
+async def test_large_values_that_were_just_written_do_not_share_a_chunk(alone):
+    """A page ends early only at the large values that it reads from the store, and these are still in memory."""
+    node, channel = alone
+    puts = (kv.Put(key, bytes(1_450_000)) for key in (b"a", b"b", b"c"))
+    node.engine.state.history.put_plain(list(puts), 0)  # without a command, so that no checkpoint follows
+    stream, sizes = StreamClient(channel, PATH, pb.RangeStreamResponse), []
+    stream.send(EVERYTHING)
+    while not isinstance(response := await stream.next(), Status):
+        sizes.append(response.ByteSize())
+    assert max(sizes) < 1_500_000 < 4 << 20 < sum(sizes)
 
 
 class SlowReader(StreamClient):
