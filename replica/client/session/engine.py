@@ -154,6 +154,8 @@ class SessionEngine(Generic[T]):
         self._tried_nearby: set[str] = set()
         self._refused_by = 0
         """The replica that last rejected a request for not being the leader."""
+        self._sought_leader = 0
+        """The leader for which the last welcome made the client leave; 0 if it stayed."""
         self.nearer_endpoints: list[str] = []
         """The replicas of the client's zone or region that could serve it in place of a more distant one."""
         self.equally_near_endpoints: list[str] = []
@@ -370,11 +372,13 @@ class SessionEngine(Generic[T]):
         self.nearer_endpoints = nearer_endpoints(welcome, self._region, self._zone) if any_serves else []
         self.equally_near_endpoints = equally_near_endpoints(welcome, self._region, self._zone)
         self.attached = True
+        sought, self._sought_leader = self._sought_leader, 0
         if self._follow_leader and welcome.leader:
             # SDPaxos names its sequencer, which takes no commands while another replica holds its log. Any other
-            # replica serves, so a client that the sequencer has turned away stays here.
-            stays = self.routing == "nearest" and welcome.leader == self._refused_by
+            # replica serves, so a client stays here if the sequencer has turned it away, or has not welcomed it.
+            stays = self.routing == "nearest" and welcome.leader in {self._refused_by, sought}
             if welcome.leader != welcome.replica and welcome.leader_address and not stays:
+                self._sought_leader = welcome.leader
                 self._request_reconnect(Reconnect("another replica leads", welcome.leader_address))
         else:
             self._prefer_nearby(welcome)

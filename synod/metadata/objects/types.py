@@ -28,6 +28,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_dict, as_text, as_tuple, one_of
 from synod.metadata.model.errors import InvalidValue, TypeConflict, UnknownType, missing_object
+from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.properties import validate_declarations, validate_index, validate_name
 from synod.metadata.storage.codec import decode_object, decode_type, encode, index_entries
 from synod.metadata.storage.database import Database
@@ -99,7 +100,9 @@ class TypeCatalog:
             validate_text("the name of a metric", metric, NAME_BYTES_MAX)
             one_of(each, f"the best value of {metric!r}", BESTS)
         declared, index = validate_declarations(properties), as_tuple(index, "indexes")
-        return await self.define(name, declared, index, kind, as_text("a description", description), metrics=best)
+        return await self.define(
+            name, declared, index, kind, redact_urls(as_text("a description", description)), metrics=best
+        )
 
     async def define(
         self,

@@ -28,7 +28,7 @@ def test_properties_and_tags_are_masked(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path))
     with connect("memory:") as connected:
         md = Metadata(connected)
-        md.define_type("Data", properties={"source": str})
+        md.define_type("Data", properties={"source": str}, description=URL)
         md.define_type("Train", kind="execution", properties={"source": str})
         data = md.put_artifact("Data", properties={"source": URL}, custom={"all": [{"url": URL}]})
         assert (data.properties, data.custom) == ({"source": MASKED}, {"all": [{"url": MASKED}]})

@@ -344,6 +344,17 @@ def test_a_client_is_not_sent_back_to_a_sequencer_that_takes_no_commands(routing
     assert (client.engine.take_reconnect() is None) == stays
 
 
+@pytest.mark.parametrize(("routing", "redirects"), [("nearest", [True, False, True]), ("leader", [True, True, True])])
+def test_a_client_stays_once_a_sequencer_has_not_welcomed_it(routing, redirects):
+    client, seen = Driver(), []
+    client.put()
+    for _ in redirects:
+        client.attach(routing=routing, replica=3, leader=2, leader_address="sequencer")
+        seen.append(client.engine.take_reconnect() is not None)
+        client.lose_stream()
+    assert seen == redirects
+
+
 def test_a_client_that_knows_its_region_or_follows_a_leader_measures_nothing():
     placed = Driver(region="eu")
     placed.put()
