@@ -156,8 +156,9 @@ def _resolve(source: Source) -> tuple[Any, str]:
 def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     """Return a location and all that is below it, by full name."""
     system, top = _resolve(source)
+    is_s3 = source.console is None and source.uri.startswith("s3://")
     try:
-        found = _list_s3_objects(source) if "s3" in system.protocol and not directories else {}
+        found = _list_s3_objects(source) if is_s3 and not directories else {}
         found = found or source.retry(lambda: system.find(top, withdirs=directories, detail=True))
         if not isinstance(found, dict):  # adlfs ignores `detail` for a file
             return {top: stat(source)}

@@ -102,7 +102,7 @@ class _Chunks:
 
     async def _take(self, size: int) -> list[kv.KeyValue]:
         """Return the next items, up to the one that reaches ``size`` bytes. A page of recent writes may be larger."""
-        items = self._unsent or await anext(self._pages, None) or []
+        items: list[kv.KeyValue] = self._unsent or await anext(self._pages, [])
         end = bisect_left(list(accumulate(len(each.key) + len(each.value) for each in items)), size) + 1
         self._unsent = items[end:]
         return items[:end]
