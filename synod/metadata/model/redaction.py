@@ -56,11 +56,12 @@ _URL_PASSWORD: Final = re.compile(
 )
 # Git hosts take a token in place of the user. Other schemes have no secret there, as in ``abfs://container@account``.
 _URL_TOKEN: Final = re.compile(r'(https?://)[^\s:/?#@"]+(?=(?::(?:x-oauth-basic)?)?@)', re.IGNORECASE)
-# JDBC's parameters follow the host after a semicolon. A URL without any matches too, which keeps the search linear.
-_URL_QUERY: Final = re.compile(r'(://(?:[^\s?"/;]*+(?=;)|[^\s?"]*+))((?:[?;](?:[^\s"\\]|\\++(?!"))*+)?)')
+# JDBC's parameters follow the host after a semicolon, and OAuth's may be in the fragment. A URL without any matches
+# too, which keeps the search linear.
+_URL_QUERY: Final = re.compile(r'(://(?:[^\s?#"/;]*+(?=;)|[^\s?#"]*+))((?:[?#;](?:[^\s"\\]|\\++(?!"))*+)?)')
 _ESCAPED_AMPERSAND: Final = re.compile(r"(&amp;|(?<!\\)\\++u0026)")
 _ISSUED_KEY: Final = re.compile(
-    r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
+    r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-|AIzaSy)[\w-]{20,})"
     r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
     r"|(?:(?<=[?&=]sig=)|(?<=[?&]Signature=)|(?<=-Amz-Signature=)|(?<=-Goog-Signature=))[\w%+/=~-]+"
 )
@@ -68,7 +69,7 @@ _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
 _PRINTED_NAME: Final = re.compile(r"""(?<![\w.-])([\w.-]++)['"]?(?: *: +| += +| {2,}| *[│|] *)(?:(?:Basic|Bearer) )?""")
 _MAY_HAVE_SECRET: Final = re.compile(
-    r"token|key|secret|pass|pw|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|sig=|signature="
+    r"token|key|secret|pass|pw|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|aizasy|sig=|signature="
 )
 KNOWN_SECRET_CHARACTERS_MIN: Final = 8
 _LITERALS: Final = frozenset({"none", "null", "true", "false"})

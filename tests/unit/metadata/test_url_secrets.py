@@ -107,6 +107,7 @@ def test_names_in_a_value_a_property_named_mlflow_and_a_reason_are_masked():
         "<a href='http://host:80'>ada@example.org</a>",
         "abfs://container@account.dfs.core.windows.net/a;token=the",
         "ssh://git@host:22/a",
+        "https://host/a?key=train.csv#egg=tokens",
     ],
 )
 def test_what_only_resembles_a_secret_is_kept(text):
@@ -120,11 +121,16 @@ def test_what_only_resembles_a_secret_is_kept(text):
         "jdbc:sqlserver://host:1433;user=ada;password=HIDDEN;encrypt=true",
         r"https://host/a?sv=1\u0026sig=HIDDEN\u0026token=HIDDEN\u0026sp=r",  # as Go writes JSON
         "https://host/a?sv=1&amp;sig=HIDDEN&amp;sp=r",
+        "https://host/a#access_token=HIDDEN&expires_in=60",
         json.dumps(json.dumps({"url": "https://host/a?token=HIDDEN"})),
     ],
 )
 def test_only_the_secret_is_replaced(text):
     assert redact_urls(text) == text.replace("HIDDEN", "REDACTED")
+
+
+def test_a_key_of_googles_form_is_masked_under_any_name():
+    assert redact_urls(f"https://host/a?key=AIzaSy{'x' * 33}&alt=media") == "https://host/a?key=REDACTED&alt=media"
 
 
 def test_a_password_may_begin_like_a_port():
