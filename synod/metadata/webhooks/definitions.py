@@ -23,7 +23,7 @@ from synod.metadata.storage.webhook_records import (
 )
 
 WEBHOOKS_MAX: Final = 100
-"""In one store. Each has a watch, a lock and a queue of its own."""
+"""In one store. Each has a lock and a queue of its own."""
 
 
 class WebhookStore:
@@ -37,8 +37,12 @@ class WebhookStore:
         """Return True if a webhook was enabled in this very store. A restored copy must not deploy anything unasked."""
         return webhook.enabled_in == self._backend.files.identity.copy_id
 
+    def is_restored(self, webhook: Webhook) -> bool:
+        """Return True if a webhook was enabled in the store of which this one is a copy."""
+        return bool(webhook.enabled_in) and not self.is_active(webhook)
+
     async def all(self, revision: int) -> list[Webhook]:
-        """Return the webhooks, newest first."""
+        """Return the webhooks at a revision, or for 0 as they are now, newest first."""
         return sorted(map(decode_webhook, await self._read(revision, keys_only=False)), key=lambda each: -each.created)
 
     async def exist(self, revision: int) -> bool:
@@ -72,7 +76,7 @@ class WebhookStore:
             if (item := await txn.get(keys.definition)) is None:
                 raise _missing(identity)
             before, cursor = decode_webhook(item), txn.cached(keys.cursor)  # an old cursor only keeps more
-            is_restored = bool(before.enabled_in) and not self.is_active(before)
+            is_restored = self.is_restored(before)
             earlier = () if is_restored else _still_needed(before.subscriptions, int(cursor.value) if cursor else 0)
             after = replace(change(before), earlier=earlier, update_time_ms=now_ms())
             return self._write(txn, after, enabled)

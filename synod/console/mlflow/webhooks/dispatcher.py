@@ -17,6 +17,7 @@ from replica.client.errors import InvalidArgument, LeaseLost, SynodError, Unauth
 from replica.client.teams import teams_of
 from replica.kv.auth.records import Rights
 from replica.kv.operations import Identity, prefix_end
+from synod.console.mlflow.webhooks.feed import EventFeed
 from synod.console.mlflow.webhooks.sender import Sender
 from synod.console.mlflow.webhooks.targets import Targets
 from synod.console.mlflow.webhooks.worker import LOG, Worker
@@ -49,6 +50,7 @@ class Dispatcher:
         self._token = self._read_token()
         self._store: AsyncStore | None = None
         self._connecting = asyncio.Lock()
+        self._feed = EventFeed()
         self._workers: dict[tuple[str, str], asyncio.Task[None]] = {}
         """By the store's prefix and the webhook's id."""
         self._due = asyncio.Event()
@@ -133,9 +135,12 @@ class Dispatcher:
     async def _work(self, metadata: AsyncMetadata, webhook: Webhook) -> None:
         """Run a worker until it ends. The next scan starts another if the webhook still needs one."""
         store, prefix = MlflowStore(metadata, self._artifacts), metadata.keys.prefix.decode()
+        worker = Worker(
+            store, webhook, feed=self._feed, targets=self.targets, sender=self.sender, outcomes=self.outcomes
+        )
         try:
             with suppress(LeaseLost, NotFound):  # the webhook was deleted, or another console has taken over
-                await Worker(store, webhook, self.targets, self.sender, self.outcomes).run()
+                await worker.run()
         except SynodError as error:
             LOG.warning("the webhook %r of %s is interrupted: %s", webhook.name, prefix, error.reason)
         except Exception:  # noqa: BLE001 - the other webhooks must go on

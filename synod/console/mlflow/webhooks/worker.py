@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from replica.client import AsyncLock
 from replica.client.errors import InvalidArgument, SynodError
+from synod.console.mlflow.webhooks.feed import ChangeReader, EventFeed
 from synod.console.mlflow.webhooks.sender import Answer, Sender
 from synod.console.mlflow.webhooks.targets import Targets
-from synod.metadata.mlflow.api.models.events import Event, Gap, RegistryEvents
+from synod.metadata.mlflow.api.models.events import Event, Gap
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
 from synod.metadata.storage.audit_records import StoredAuditRecord
 from synod.metadata.storage.webhook_records import Delivery, Webhook, WebhookKeys
-from synod.metadata.webhooks.audit_feed import follow_audit_log
 from synod.metadata.webhooks.definitions import WebhookStore
 from synod.metadata.webhooks.queue import DeliveryQueue, read_status
 
@@ -45,19 +45,25 @@ class Worker:
     """One console's work for one webhook."""
 
     def __init__(
-        self, store: MlflowStore, webhook: Webhook, targets: Targets, sender: Sender, outcomes: Counter[str]
+        self,
+        store: MlflowStore,
+        webhook: Webhook,
+        *,
+        feed: EventFeed,
+        targets: Targets,
+        sender: Sender,
+        outcomes: Counter[str],
     ) -> None:
         backend = store.metadata.backend
         self._db, self._webhooks = backend.db, WebhookStore(backend)
-        self._events = RegistryEvents(backend, store.registry.reader)
+        self._feed, self._changes = feed, ChangeReader(store)
         self._id, self._created = webhook.id, webhook.created
         self._targets, self._sender, self._outcomes = targets, sender, outcomes
 
     async def run(self) -> None:
         """Wait for the lock, and work until it is lost or the webhook is disabled. Raises `SynodError`."""
         db, keys = self._db, WebhookKeys(self._db.keys, self._id)
-        db.check_layout(await db.get_key(db.keys.layout))  # opening it would create the store of a removed team again
-        await self._events.open()
+        await self._changes.open()
         lock = db.store.lock("sender", ttl_s=LOCK_TTL_S, prefix=keys.state)
         async with AsyncExitStack() as stack:
             # The lock's own block would warn of its loss, which is how the deletion of a webhook normally ends this.
@@ -77,13 +83,11 @@ class Worker:
 
     async def _collect(self, queue: DeliveryQueue, cursor: int) -> None:
         save_at = 0.0
-        async with aclosing(follow_audit_log(self._db, cursor, self._events.may_have_events)) as feed:
-            async for revision, record in feed:
-                found: list[Event | Gap] = []
-                if record and (wanted := (await self._webhooks.get(self._id)).events_at(revision)):
-                    found = [each for each in await self._events.of(record) if each.concerns(wanted)]
-                if record and found:
-                    await _enqueue(queue, record, found)
+        changes = self._feed.follow(self._changes, self._id, after=cursor, newest=self._db.newest_revision)
+        async with aclosing(changes):
+            async for revision, record, events in changes:
+                if record and self._id in events:
+                    await _enqueue(queue, record, events[self._id])
                 elif time.monotonic() >= save_at:
                     await queue.append([], revision)
                     save_at = time.monotonic() + CURSOR_EVERY_S
