@@ -10,10 +10,13 @@ and stages is deleted.
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
+from itertools import accumulate
 from typing import Final
 
 import msgspec
 
+from replica.client import KeyValue
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from synod.metadata.assets.aliases import AliasStore
@@ -33,6 +36,10 @@ RETIRED: Final = re.compile(r"~deleted-[0-9]+\Z")
 
 ALIASES_PER_STEP: Final = 16
 VERSIONS_PER_STEP: Final = 8
+"""Twice as many fit a transaction that changes no aliases and no pins. A purge takes up to 13 operations."""
+
+STEP_BYTES_MAX: Final = 1 << 20
+"""Of the records of a step's versions. Its transaction has each twice, since it keeps the past state."""
 
 
 def retired_name(asset: Asset) -> str:
@@ -85,8 +92,9 @@ class AssetRenamer:
     async def finish(self) -> None:
         """Finish all renames that are under way, or that dead processes left incomplete."""
         for item in await self._db.read_prefix(self._keys.renamings, await self._db.revision()):
+            identity = trailing_id(item.key)
 
-            async def build(txn: TransactionBuilder, identity: int = trailing_id(item.key)) -> bool:
+            async def build(txn: TransactionBuilder, identity: int = identity) -> bool:
                 marker, stored = await txn.get(self._keys.renaming(identity)), await txn.get(self._keys.asset(identity))
                 if marker is None or stored is None:
                     return False
@@ -94,7 +102,7 @@ class AssetRenamer:
                 await self._step(txn, asset, msgspec.msgpack.decode(marker.value, type=_Progress))
                 return True
 
-            while await self._db.transact("rename asset", build, reading=True):
+            while await self._db.transact("rename asset", build, prefetch=[item.key, self._keys.asset(identity)]):
                 pass
 
     async def _step(self, txn: TransactionBuilder, asset: Asset, progress: _Progress) -> None:
@@ -112,24 +120,34 @@ class AssetRenamer:
         if not (retired and aliases):
             prefix = self._keys.version_list(asset.id)
             first = successor(progress.after) if progress.after else prefix
-            pages = self._db.scan(first, prefix_end(prefix), txn.revision, page=VERSIONS_PER_STEP)
-            page = await anext(pages, None) or []
-            await txn.prefetch(self._keys.object(int(item.value)) for item in page)
-            for item in page:
-                await self._rename_version(txn, asset, int(item.value), purge=retired)
-                progress = msgspec.structs.replace(progress, after=item.key)
+            count = VERSIONS_PER_STEP if aliases or txn.registry_changes else 2 * VERSIONS_PER_STEP
+            pages = self._db.scan(first, prefix_end(prefix), txn.revision, page=count)
+            listed = await anext(pages, None)
+            if page := await self._fit(txn, listed or []):
+                await self._rename_versions(txn, asset, [int(item.value) for item in page], purge=retired)
+                progress = msgspec.structs.replace(progress, after=page[-1].key)
             done = len(aliases) <= ALIASES_PER_STEP and (not page or int(page[-1].value) == asset.last_id)
         if done and (not retired or await self._log.write_deletion(txn, asset.id)):
             txn.delete(self._keys.renaming(asset.id))
         else:
             txn.put(self._keys.renaming(asset.id), encode(progress))
 
-    async def _rename_version(self, txn: TransactionBuilder, asset: Asset, identity: int, *, purge: bool) -> None:
-        before = await self._assets.read_artifact(txn, identity)
-        name = f"{asset.name}@{before.version}"
-        if not purge or before.state == PURGED:
-            await self._assets.rewrite(txn, before, name=name)
-        elif await self._assets.references(txn, identity):
-            await self._assets.rewrite(txn, before, name=name, state=ARCHIVED)
-        else:
-            await self._assets.write_purge(txn, before, PURGED_WITH_MODEL, name=name)
+    async def _fit(self, txn: TransactionBuilder, entries: list[KeyValue]) -> list[KeyValue]:
+        """Read the versions of some entries of a version list, and return the first entries that fit a step."""
+        keys = [self._keys.object(int(entry.value)) for entry in entries]
+        await txn.prefetch(keys)
+        totals = list(accumulate(len(item.value) if item else 0 for item in map(txn.cached, keys)))
+        return entries[: max(bisect_right(totals, STEP_BYTES_MAX), 1)]
+
+    async def _rename_versions(self, txn: TransactionBuilder, asset: Asset, ids: list[int], *, purge: bool) -> None:
+        versions = [await self._assets.read_artifact(txn, identity) for identity in ids]
+        ending = [each.id for each in versions if purge and each.state != PURGED]
+        references = await self._assets.references_of_all(txn, ending)
+        for before in versions:
+            name = f"{asset.name}@{before.version}"
+            if before.id not in references:
+                await self._assets.rewrite(txn, before, name=name)
+            elif references[before.id]:
+                await self._assets.rewrite(txn, before, name=name, state=ARCHIVED)
+            else:
+                await self._assets.write_purge(txn, before, PURGED_WITH_MODEL, name=name)

@@ -12,7 +12,7 @@ reference to a version writes an edge at that version, and a purge commits only 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, get_args
 
 import msgspec
@@ -51,6 +51,7 @@ from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.objects.writer import ObjectWriter, new_object
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import NO_OUTPUT_FIELDS, decode_object, encode
 from synod.metadata.storage.database import Database, reclaiming
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, validate_text
@@ -366,12 +367,21 @@ class AssetStore:
 
     async def references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""
-        aliases, dependants, consumers = await asyncio.gather(
-            *(
-                txn.get_prefix(self._keys.edges_of(identity, code))
-                for code in (ALIAS, EdgeCode.DEPENDENTS, EdgeCode.CONSUMERS)
-            )
-        )
+        return (await self.references_of_all(txn, [identity]))[identity]
+
+    async def references_of_all(self, txn: TransactionBuilder, ids: Sequence[int]) -> dict[int, list[str]]:
+        """Like `references`, for each of a few artifacts. The transaction must have its revision."""
+        assert txn.revision
+        codes = ALIAS, EdgeCode.DEPENDENTS, EdgeCode.CONSUMERS
+        prefixes = [self._keys.edges_of(identity, code) for identity in ids for code in codes]
+        edges = batched(await self._db.fetch_prefixes(prefixes, txn.revision), len(codes))
+        for prefix in prefixes:
+            txn.require_prefix_unchanged(prefix)
+        return {identity: await self._describe_references(txn, *own) for identity, own in zip(ids, edges, strict=True)}
+
+    async def _describe_references(
+        self, txn: TransactionBuilder, aliases: list[KeyValue], dependants: list[KeyValue], consumers: list[KeyValue]
+    ) -> list[str]:
         objects = [self._keys.object(trailing_id(item.key)) for item in (*dependants, *consumers)]
         await txn.prefetch([*objects, *(self._keys.run_markers(trailing_id(item.key))[1] for item in consumers)])
         by = [f"alias {item.value.decode()!r}" for item in aliases]
