@@ -7,8 +7,8 @@ version keeps showing them, marked as inferred.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,6 +18,9 @@ from synod.metadata.metrics.series import STEP_MAX, SeriesReader
 from synod.metadata.metrics.summaries import WriterSummary
 from synod.metadata.model import RUNNING, Artifact, Execution, MetricOrigin, Point, end_time_of, has_stated_scores
 from synod.metadata.storage.batching import map_concurrently
+
+NEAR_STEPS: Final = 100
+"""A version's points are first looked for among so many steps before its own, or before the end of the curve."""
 
 
 class Moment(NamedTuple):
@@ -87,14 +90,26 @@ def mark_inferred(version: Artifact) -> Artifact:
 async def _read_points(
     series: SeriesReader, run: int, name: str, end: WriterSummary | None, moments: Sequence[Moment], *, revision: int
 ) -> dict[int, Point]:
-    """Return a metric's last point up to each moment that has one, by index, in one pass over its curve."""
+    """Return a metric's last point up to each moment that has one, by index, in at most one pass over its curve."""
     known = {at: each for at, each in enumerate(moments) if each.step is not None or each.time_ms}
     if end is not None and all(each.follows(end) for each in known.values()):
         return dict.fromkeys(known, Point(end.step, end.last))  # as for a final model, which needs no curve
+    last_step = max((STEP_MAX if each.step is None else each.step for each in known.values()), default=STEP_MAX)
+    last, near = min(last_step, STEP_MAX) + 1, -STEP_MAX
+    if end is not None:
+        lowest = min([end.step, *(each.step for each in known.values() if each.step is not None)])
+        near = max(lowest - NEAR_STEPS, near)
+    # The point with the highest step counts, so the curve before ``near`` matters only to a moment that has none after.
+    found = await _find_last_points(series.batches(run, name, revision, near, last), moments)
+    if len(found) < len(moments):
+        return await _find_last_points(series.batches(run, name, revision, last=near), moments) | found
+    return found
+
+
+async def _find_last_points(batches: AsyncIterator[list[Point]], moments: Sequence[Moment]) -> dict[int, Point]:
     by_step = _LastPoints({at: each.step for at, each in enumerate(moments) if each.step is not None})
     by_time = _LastPoints({at: each.time_ms for at, each in enumerate(moments) if each.step is None})
-    last_step = max((STEP_MAX if each.step is None else each.step for each in known.values()), default=STEP_MAX)
-    async for batch in series.batches(run, name, revision, last=min(last_step, STEP_MAX) + 1):
+    async for batch in batches:
         for point in batch:
             by_step.add(point.step, point)
             if point.time_ms:

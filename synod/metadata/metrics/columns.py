@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import struct
 import zlib
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence
-from itertools import accumulate, takewhile
+from itertools import accumulate, islice, takewhile
 from operator import attrgetter, itemgetter, sub
 from typing import Final
 
@@ -68,8 +69,8 @@ def encode_column(points: Sequence[Point]) -> bytes:
     return b"".join([form, *blocks, stream.flush()])
 
 
-def decode_column(content: bytes) -> list[Point]:
-    """Decode the result of `encode_column`. Raises `ValueError`."""
+def decode_column(content: bytes, first: int | None = None) -> list[Point]:
+    """Decode the result of `encode_column`, or its points from the last one before a step on. Raises `ValueError`."""
     try:
         form, planes = content[:1], zlib.decompress(content[1:])
     except zlib.error as error:
@@ -84,8 +85,11 @@ def decode_column(content: bytes) -> list[Point]:
             begin = (8 * field + plane) * count
             packed[plane::8] = planes[begin : begin + count]
         fields.append(struct.unpack(f"<{count}{code}", packed))
-    steps, values, times = fields
-    return list(map(Point, accumulate(steps), values, accumulate(times) if form == _DELTA_TIMES else times))
+    deltas, values, times = fields
+    steps = list(accumulate(deltas))
+    begin = 0 if first is None else max(bisect_left(steps, first) - 1, 0)
+    times_ms = islice(accumulate(times) if form == _DELTA_TIMES else times, begin, None)
+    return list(map(Point, steps[begin:], values[begin:], times_ms))
 
 
 async def list_columns(db: Database, prefix: bytes, revision: int) -> list[Column]:
@@ -94,14 +98,14 @@ async def list_columns(db: Database, prefix: bytes, revision: int) -> list[Colum
 
 
 async def read_columns(
-    db: Database, columns: Sequence[Column], revision: int
+    db: Database, columns: Sequence[Column], revision: int, first: int | None = None
 ) -> AsyncIterator[tuple[Column, list[Point]]]:
-    """Yield columns that were listed at this revision, with their points."""
+    """Yield columns that were listed at this revision, with their points as `decode_column` returns them."""
     for at in range(0, len(columns), COLUMNS_AT_ONCE):
         batch = columns[at : at + COLUMNS_AT_ONCE]
         for column, item in zip(batch, await db.fetch_all([column.key for column in batch], revision), strict=True):
             assert item is not None
-            yield column, decode_column(item.value)
+            yield column, decode_column(item.value, first)
 
 
 async def append_writes(

@@ -95,7 +95,8 @@ class SeriesReader:
         )
         wanted = [column for column in listed if column.first_step < last and column.last_step >= first]
         wanted.sort(key=attrgetter("first_step"))
-        starts, stored = deque(column.first_step for column in wanted), read_columns(self._db, wanted, revision)
+        # A column that begins before ``first`` still does so once it is cut, which is all that the order needs.
+        starts, stored = deque(column.first_step for column in wanted), read_columns(self._db, wanted, revision, first)
         while starts or window or unmerged:
             step = min([points[0].step for points in (window, unmerged) if points], default=STEP_MAX)
             if starts and starts[0] <= step:
