@@ -29,6 +29,7 @@ from synod.metadata.model.results import Summaries
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import read_groups
 from synod.metadata.storage.keys import MERGED_WRITER, Keys, trailing_id
 from synod.metadata.storage.transaction import Write
 
@@ -235,7 +236,7 @@ class SummaryStore:
         chosen: Sequence[str | None] = [None] if only is None else only
         prefixes = [self._keys.summaries_of(owner, name) for owner in ids for name in chosen]
         stored, counters = await asyncio.gather(
-            self._db.fetch_prefixes(prefixes, revision), self.tails.counters(ids if chosen else (), revision)
+            read_groups(self._db, prefixes, revision), self.tails.counters(ids if chosen else (), revision)
         )
         groups = iter(stored)
         items = {owner: [item for _ in chosen for item in next(groups)] for owner in ids}

@@ -26,6 +26,7 @@ from synod.metadata.objects.staging import staged_ids
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import read_groups
 from synod.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
 
 T = TypeVar("T", Artifact, Execution, Context)
@@ -122,7 +123,7 @@ class ObjectReader:
 
     async def neighbour_ids(self, ids: Sequence[int], code: bytes, revision: int) -> dict[int, list[int]]:
         """Return for each object the other ends of its edges with a code, in id order."""
-        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, code) for each in ids], revision)
+        edges = await read_groups(self._db, [self._keys.edges_of(each, code) for each in ids], revision)
         return {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
 
     async def read_edges(self, identity: int, code: bytes, revision: int) -> list[Edge]:

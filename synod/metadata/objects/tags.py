@@ -20,6 +20,7 @@ from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.params import to_text
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.id_scan import read_groups
 from synod.metadata.storage.keys import validate_text
 from synod.metadata.storage.pin_records import CONTENT_TAGS, VersionChange
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -134,7 +135,7 @@ class TagStore:
 
     async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
         """Return the tags of many objects at a revision."""
-        read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
+        read = await read_groups(self._db, [self._keys.tags_of(each) for each in ids], revision)
         return {each: decode_tags(items) for each, items in zip(ids, read, strict=True)}
 
 

@@ -40,10 +40,11 @@ from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.runs.attempts.cut_off import split_cut_off, stated_step
 from synod.metadata.runs.attempts.records import NO_FENCE, StoredAttempt, decode_attempt, in_order, with_creator
 from synod.metadata.runs.scores.later_values import merge_notes, notes_of, with_later_values
-from synod.metadata.runs.scores.logged_models import Source, read_source
+from synod.metadata.runs.scores.logged_models import Origin, Source, read_sources
 from synod.metadata.runs.scores.ordering import describe_doubt, parse_order, require_metric, sort_versions
 from synod.metadata.storage.batching import map_concurrently
-from synod.metadata.storage.keys import EdgeCode, trailing_id
+from synod.metadata.storage.id_scan import read_groups
+from synod.metadata.storage.keys import EdgeCode
 
 T = TypeVar("T", bound=AnyObject)
 
@@ -135,27 +136,13 @@ class VersionMetrics:
             self._backend.summaries.read(list(completed), None, revision),  # one range each, however many names
         )
         prefixes = [self._keys.attempt(run, "") for run in by_run] + [notes_of(self._backend, run) for run in by_run]
-        stored = await self._db.fetch_prefixes(prefixes, revision)
+        stored = await read_groups(self._db, prefixes, revision)
         attempts: dict[int, list[StoredAttempt]] = {}
         for run, records, notes in zip(by_run, stored[: len(by_run)], stored[len(by_run) :], strict=True):
             attempts[run], later = in_order(decode_attempt(item.value) for item in records), merge_notes(notes)
             completed |= {each: with_later_values(completed[each], later) for each in by_run[run]}
 
-        async def derive(run: Execution) -> list[Artifact]:
-            lacking = list(filter(_reads_elsewhere, map(completed.__getitem__, by_run[run.id])))
-            return await self._derive(run, attempts[run.id], lacking, revision, names)
-
-        async def derive_without_run(version: Artifact) -> Artifact:
-            return _with_source(version, await read_source(self._backend, version, None, (), revision))
-
-        unrecorded = [run for run, ids in by_run.items() if any(_reads_elsewhere(completed[each]) for each in ids)]
-        runs = await self._backend.reader.read_stored(unrecorded, revision)
-        for derived in await map_concurrently(derive, [run for run in runs if isinstance(run, Execution)]):
-            completed |= {version.id: version for version in derived}
-        produced = {identity for ids in by_run.values() for identity in ids}
-        orphans = [each for each in completed.values() if each.id not in produced and DETAILS_PROPERTY in each.custom]
-        for orphan in await map_concurrently(derive_without_run, orphans):
-            completed[orphan.id] = orphan
+        completed |= await self._derive(completed, by_run, attempts, revision, names)
         for run, ids in by_run.items():
             _, cut_off = split_cut_off([completed[each] for each in ids], with_creator(attempts[run], 0))
             completed |= {each.id: replace(each, is_cut_off=True) for own in cut_off.values() for each in own}
@@ -173,47 +160,62 @@ class VersionMetrics:
 
     async def _group_by_run(self, ids: Sequence[int], revision: int) -> dict[int, list[int]]:
         """Return the ids of versions by the id of the run that produced them, if one did."""
-        prefixes = [self._keys.edges_of(identity, EdgeCode.PRODUCERS) for identity in ids]
         by_run: dict[int, list[int]] = {}
-        for identity, edges in zip(ids, await self._db.fetch_prefixes(prefixes, revision), strict=True):
-            if edges:
-                by_run.setdefault(trailing_id(edges[0].key), []).append(identity)
+        for identity, runs in (await self._backend.reader.neighbour_ids(ids, EdgeCode.PRODUCERS, revision)).items():
+            if runs:
+                by_run.setdefault(runs[0], []).append(identity)
         return by_run
 
     async def _derive(
         self,
+        versions: Mapping[int, Artifact],
+        by_run: Mapping[int, Sequence[int]],
+        attempts: Mapping[int, Sequence[StoredAttempt]],
+        revision: int,
+        names: Collection[str] | None,
+    ) -> dict[int, Artifact]:
+        """Return the versions that get the values of their logged models or, if they are old, of their runs' curves."""
+        lacking = {run: list(filter(_reads_elsewhere, map(versions.__getitem__, ids))) for run, ids in by_run.items()}
+        stored = await self._backend.reader.read_stored([run for run, own in lacking.items() if own], revision)
+        runs = [run for run in stored if isinstance(run, Execution)]
+        produced = {identity for ids in by_run.values() for identity in ids}
+        origins = [Origin(each, run.id) for run in runs for each in lacking[run.id] if each.position is None]
+        origins += [Origin(each, None) for each in versions.values() if each.id not in produced]
+        registered = [each for each in origins if DETAILS_PROPERTY in each.version.custom]
+        sources = await read_sources(self._backend, registered, revision)
+
+        async def infer(run: Execution) -> list[Artifact]:
+            old = [
+                (each, Moment(*sources[each.id][:2]) if each.id in sources else guess_moment(run, each))
+                for each in lacking[run.id]
+                if not has_stated_scores(each)
+            ]
+            return await self._infer(run, attempts[run.id], old, revision, names)
+
+        with_old = [run for run in runs if not all(map(has_stated_scores, lacking[run.id]))]
+        inferred = {each.id: each for own in await map_concurrently(infer, with_old) for each in own}
+        return inferred | {
+            identity: _with_source(inferred.get(identity, versions[identity]), source)
+            for identity, source in sources.items()
+        }
+
+    async def _infer(
+        self,
         run: Execution,
         attempts: Sequence[StoredAttempt],
-        versions: Sequence[Artifact],
+        versions: Sequence[tuple[Artifact, Moment]],
         revision: int,
         names: Collection[str] | None,
     ) -> list[Artifact]:
-        """Add the values of a run's logged models to its versions, and to old versions those of its curves."""
-        backend, outputs = self._backend, []
-        registered = [each for each in versions if each.position is None and DETAILS_PROPERTY in each.custom]
-        if registered:
-            outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-        found = await map_concurrently(lambda each: read_source(backend, each, run.id, outputs, revision), registered)
-        sources = {each.id: source for each, source in zip(registered, found, strict=True) if source}
-        derived = list(filter(has_stated_scores, versions))
-        old = [
-            (each, Moment(*sources[each.id][:2]) if each.id in sources else guess_moment(run, each))
-            for each in versions
-            if not has_stated_scores(each)
-        ]
-        if old:
-            resumes = [
-                (each.time_ms, each.step) for each in attempts if each.fence != NO_FENCE and each.step is not None
-            ]
-            logged, (summaries,) = await asyncio.gather(
-                backend.points.metric_names(run, at=revision), backend.summaries.read([run.id], names, revision)
-            )
-            merged = merge_by_name(summaries)
-            ends = {name: merged.get(name) for name in logged if names is None or name in names}
-            derived += await infer_from_curves(
-                backend.series, run.id, old, ends=ends, resumes=resumes, revision=revision
-            )
-        return [_with_source(each, sources.get(each.id)) for each in derived]
+        """Add the values of a run's curves to its old versions."""
+        backend = self._backend
+        resumes = [(each.time_ms, each.step) for each in attempts if each.fence != NO_FENCE and each.step is not None]
+        logged, (summaries,) = await asyncio.gather(
+            backend.points.metric_names(run, at=revision), backend.summaries.read([run.id], names, revision)
+        )
+        merged = merge_by_name(summaries)
+        ends = {name: merged.get(name) for name in logged if names is None or name in names}
+        return await infer_from_curves(backend.series, run.id, versions, ends=ends, resumes=resumes, revision=revision)
 
 
 def summaries_of_version(version: Artifact, own: Mapping[str, MetricSummary]) -> dict[str, MetricSummary]:
@@ -230,9 +232,7 @@ def _reads_elsewhere(version: Artifact) -> bool:
     return not version.metrics and (DETAILS_PROPERTY in version.custom or not has_stated_scores(version))
 
 
-def _with_source(version: Artifact, source: Source | None) -> Artifact:
-    if source is None:
-        return version
+def _with_source(version: Artifact, source: Source) -> Artifact:
     step = source.step if version.step is None else version.step
     return _with_passed(replace(version, step=step), dict(source.metrics), source.datasets)
 
