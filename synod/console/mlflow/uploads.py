@@ -24,13 +24,15 @@ from synod.metadata.backend import Backend
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.objects.file_registry import Content
+from synod.metadata.runs.lifecycle.records import KEY_TAG
 from synod.metadata.storage.file_paths import parse_path
-from synod.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
+from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.replacements import is_uploaded_spans, note_replacement
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
 from synod.metadata.uploads.files import require_write_access, unregister_model_files
-from synod.metadata.uploads.manifests import check_deletion, follow_deletion, model_type_number
+from synod.metadata.uploads.manifests import check_deletion, follow_deletion, versions_prefix
+from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
 DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
@@ -133,7 +135,11 @@ class Upload:
     ) -> None:
         self._root, self._store, self._digests, self._path, self._is_copy = root, store, digests, path, is_copy
         self._backend = store.metadata.backend
-        self._lock = FileLock(self._backend, self._choose)
+        parsed = parse_path(f"/{path}")
+        self._run_file = file = parsed if parsed and parsed.is_in_run_directory else None
+        """The path, if it looks like that of a run's file."""
+        prefetch = [self._backend.keys.external(file.name), *file_keys(self._backend, file)] if file else []
+        self._lock = FileLock(self._backend, self._choose, prefetch)
         self._stored = ""
         """Where in the root the file goes."""
         self._copies: dict[str, Artifact] = {}
@@ -178,7 +184,19 @@ class Upload:
                 file = await asyncio.to_thread(digest_file, source, "", content_defined=False)
                 await self._lock.record_digest(Content(file.size, file.digest, file.packed))
 
+    async def _prefetch_run(self, txn: TransactionBuilder) -> None:
+        """Read in one message what `_choose` and the lock need to know of the file's run."""
+        backend, keys, file = self._backend, self._backend.keys, self._run_file
+        if file and (external := txn.cached(keys.external(file.name))):
+            run = int(external.value)
+            own = [keys.run_markers(run)[1], keys.tag(run, KEY_TAG)]
+            await asyncio.gather(
+                txn.prefetch(own + run_keys(backend, run, file.inner, f"/{self._path}")),
+                prefetch_edges(backend, txn, run, file, with_versions=True),
+            )
+
     async def _choose(self, txn: TransactionBuilder) -> UploadTarget:
+        await self._prefetch_run(txn)
         paths = ProxyPaths(self._root, self._store, txn.revision)
         found = await paths.version_of(self._path)
         stored = await paths.version_path(*found) if found else check_path(self._path)
@@ -199,9 +217,9 @@ class Upload:
     ) -> dict[str, Artifact]:
         """Find the versions that were registered from a run's path, and keep its file elsewhere."""
         backend, copies = self._backend, {}
-        if (number := await model_type_number(backend, txn)) is None:
+        if (prefix := await versions_prefix(backend, txn, run)) is None:
             return {}
-        edges = await txn.get_prefix(type_prefix(backend.keys.edges_of(run, EdgeCode.OUTPUTS), number))
+        edges = await txn.get_prefix(prefix)
         sources = {
             trailing_id(edge.key): source
             for edge in edges

@@ -261,7 +261,8 @@ class ObjectWriter:
     async def link_outputs(self, txn: TransactionBuilder, run: int, roles: Mapping[int, str]) -> None:
         """Link new artifacts to the run that produced them, and to the run's contexts."""
         await txn.prefetch([self._keys.object(run)])  # a blind attempt has no revision yet
-        contexts = await self._db.read_ids(self._keys.edges_of(run, EdgeCode.CONTEXTS), txn.revision)
+        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run, EdgeCode.CONTEXTS)], txn.revision)
+        contexts = [trailing_id(edge.key) for edge in edges]
         for created, role in roles.items():
             await self.link(txn, "output", run, created, role)
             for context in contexts:

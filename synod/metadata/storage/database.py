@@ -56,7 +56,7 @@ from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, NONCE_BIT, Keys, trailing_id
 from synod.metadata.storage.past_states import record_past_states
 from synod.metadata.storage.pins import PinReader
-from synod.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
+from synod.metadata.storage.reads import FETCHES_MAX, compacted_as_stale, read_keys, read_snapshot
 from synod.metadata.storage.serials import SerialAllocator
 from synod.metadata.storage.team_prefixes import find_mistake
 from synod.metadata.storage.transaction import OPERATIONS_MAX, Arrival, AttemptOutdated, TransactionBuilder
@@ -337,6 +337,8 @@ class Database:
 
     async def get_key(self, key: bytes, revision: int = 0) -> KeyValue | None:
         """Read one key, by default at the newest revision."""
+        if (txn := _building_at(revision)) and (cached := txn.peek_cached([key])):
+            return cached[0]
         return (await self.fetch(Get(key, revision))).item
 
     async def fetch(self, operation: Get) -> Got:
@@ -345,17 +347,19 @@ class Database:
             got = await self.store.read(operation)
         assert isinstance(got, Got)
         self.observe(got.revision)
-        if read_set := _read_set_at(operation.revision):
-            read_set.add_key(operation.key, got.item)
+        if txn := _building_at(operation.revision):
+            txn.read_set.add_key(operation.key, got.item)
         return got
 
     async def fetch_all(self, keys: Sequence[bytes], revision: int) -> list[KeyValue | None]:
         """Read many keys concurrently at one revision."""
-        results, read_set = await read_keys(self.store.read, keys, revision), _read_set_at(revision)
+        if (txn := _building_at(revision)) and (cached := txn.peek_cached(keys)):
+            return cached
+        results = await read_keys(self.store.read, keys, revision)
         for key, got in zip(keys, results, strict=True):
             self.observe(got.revision)
-            if read_set:
-                read_set.add_key(key, got.item)
+            if txn:
+                txn.read_set.add_key(key, got.item)
         return [got.item for got in results]
 
     async def fetch_pages(self, ranges: Sequence[Range]) -> list[Ranged]:
@@ -366,12 +370,14 @@ class Database:
         for operation, page in zip(ranges, results, strict=True):
             assert isinstance(page, Ranged)
             pages.append(page)
-            if read_set := _read_set_at(operation.revision):
-                read_set.add_page(operation, page)
+            if txn := _building_at(operation.revision):
+                txn.read_set.add_page(operation, page)
         return pages
 
     async def fetch_prefixes(self, prefixes: Sequence[bytes], revision: int) -> list[list[KeyValue]]:
         """Read the items under each of many prefixes at one revision. Meant for prefixes with few keys."""
+        if (txn := _building_at(revision)) and (cached := txn.peek_cached_prefixes(prefixes)):
+            return cached
         found: list[list[KeyValue]] = []
         for begin in range(0, len(prefixes), FETCHES_MAX):
             batch = prefixes[begin : begin + FETCHES_MAX]
@@ -704,10 +710,10 @@ def _may_be_outdated(error: Exception, txn: TransactionBuilder) -> bool:
     return bool(txn.revision) or isinstance(error, UnknownProperty) or not isinstance(error, InvalidValue)
 
 
-def _read_set_at(revision: int) -> ReadSet | None:
-    """Return the read set that a read at this revision belongs to, if any."""
+def _building_at(revision: int) -> TransactionBuilder | None:
+    """Return the transaction that a read at this revision belongs to, if any."""
     txn = _building.get()
-    return txn.read_set if txn is not None and revision and revision == txn.revision else None
+    return txn if txn is not None and revision and revision == txn.revision else None
 
 
 def token_name(identity: Identity) -> str:

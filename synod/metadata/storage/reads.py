@@ -10,7 +10,7 @@ from typing import Final, cast
 from replica.client import AsyncStore, Compare, Get, KeyValue, Range, Unchanged
 from replica.client.errors import Compacted
 from replica.client.ranges import successor
-from replica.kv.operations import Condition, Got, Ranged
+from replica.kv.operations import Condition, Got, Ranged, prefix_end
 from synod.metadata.model.errors import StaleRevision
 
 FETCHES_MAX: Final = 256
@@ -26,6 +26,10 @@ class ReadSet:
     def add_key(self, key: bytes, item: KeyValue | None) -> None:
         """Record the value of a key, or its absence."""
         self.conditions[Compare(key, "mod", "=", 0 if item is None else item.mod_revision)] = None
+
+    def add_prefix(self, prefix: bytes, revision: int) -> None:
+        """Record all keys with a prefix."""
+        self.conditions[Unchanged(prefix, prefix_end(prefix), revision)] = None
 
     def add_page(self, operation: Range, page: Ranged) -> None:
         """Record the part of a range that one page covers."""

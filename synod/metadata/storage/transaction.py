@@ -12,17 +12,20 @@ This makes retries idempotent: at most one attempt commits, even if responses ar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from replica.client import AsyncStore, Compare, Delete, Get, KeyValue, Put, Unchanged
+from replica.client import AsyncStore, Compare, Delete, Get, KeyValue, Put, Range, Unchanged
 from replica.client.errors import NotCommitted
+from replica.client.ranges import FEW_KEYS
 from replica.kv.operations import (
     TRANSACTION_OPERATIONS_MAX,
     Add,
     Condition,
     DeleteRange,
+    Ranged,
     Simple,
     Transaction,
     prefix_end,
@@ -102,6 +105,7 @@ class TransactionBuilder:
         self._writes: dict[bytes, Write] = {}
         self._deleted_ranges: list[DeleteRange] = []
         self._read_cache: dict[bytes, KeyValue | None] = {}
+        self._prefix_cache: dict[bytes, Sequence[KeyValue]] = {}
 
     async def peek(self, key: bytes) -> KeyValue | None:
         """Read a key that may change once the call has begun. Only a stale attempt compares it."""
@@ -130,6 +134,31 @@ class TransactionBuilder:
         results = await read_keys(self._store.read, missing, self.revision)
         self._read_cache.update((key, got.item) for key, got in zip(missing, results, strict=True))
 
+    async def prefetch_prefixes(self, prefixes: Sequence[bytes]) -> None:
+        """Like `prefetch`, for those of the prefixes that have few keys. The attempt must have its revision."""
+        assert self.revision
+        spans = [Range(each, prefix_end(each), FEW_KEYS, revision=self.revision) for each in prefixes]
+        for prefix, page in zip(prefixes, await asyncio.gather(*map(self._store.read, spans)), strict=True):
+            assert isinstance(page, Ranged)
+            if not page.more:
+                self._prefix_cache[prefix] = page.items
+
+    def peek_cached(self, keys: Sequence[bytes]) -> list[KeyValue | None] | None:
+        """Like `peek` for each key, or return None unless this attempt has read them all."""
+        if not all(key in self._read_cache for key in keys):
+            return None
+        for key in keys:
+            self.read_set.add_key(key, self._read_cache[key])
+        return [self._read_cache[key] for key in keys]
+
+    def peek_cached_prefixes(self, prefixes: Sequence[bytes]) -> list[list[KeyValue]] | None:
+        """Like `peek_cached`, for the results of `prefetch_prefixes`."""
+        if not all(prefix in self._prefix_cache for prefix in prefixes):
+            return None
+        for prefix in prefixes:
+            self.read_set.add_prefix(prefix, self.revision)
+        return [list(self._prefix_cache[prefix]) for prefix in prefixes]
+
     async def get(self, key: bytes) -> KeyValue | None:
         """Read a key, and require that it is unchanged at commit."""
         item = await self.peek(key)
@@ -140,7 +169,8 @@ class TransactionBuilder:
         """Read all keys with a prefix, and require that none is changed, added or deleted before the commit."""
         if not self.revision:
             await self.prefetch((prefix,))  # chooses the revision
-        items = await self._store.range(prefix, revision=self.revision).all()
+        cached = self._prefix_cache.get(prefix)
+        items = await self._store.range(prefix, revision=self.revision).all() if cached is None else list(cached)
         self.require_prefix_unchanged(prefix)
         return items
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -35,6 +35,7 @@ from synod.metadata.storage.file_paths import FilePath, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import read_upload, register_upload, write_upload
 from synod.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
+from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
 LOCK_TIMEOUT_S: Final = 20.0
 RENEW_EVERY_S: Final = 5.0
@@ -66,10 +67,15 @@ class _Locked(Exception):
 
 
 class FileLock:
-    """One upload's lock on its file."""
+    """One upload's lock on its file. ``prefetch`` has keys that choosing and locking the file will probably read."""
 
-    def __init__(self, backend: Backend, choose: Callable[[TransactionBuilder], Awaitable[UploadTarget]]) -> None:
-        self._backend, self._db, self._choose = backend, backend.db, choose
+    def __init__(
+        self,
+        backend: Backend,
+        choose: Callable[[TransactionBuilder], Awaitable[UploadTarget]],
+        prefetch: Sequence[bytes] = (),
+    ) -> None:
+        self._backend, self._db, self._choose, self._prefetch = backend, backend.db, choose, prefetch
         self._id = secrets.token_hex(8)
         self.target = UploadTarget("")
         """Known once the lock is held."""
@@ -89,7 +95,7 @@ class FileLock:
                 await require_mutable(self._backend, txn, path, ids, target.copies)
             return target
 
-        target = await self._db.transact(None, build, reading=True)
+        target = await self._db.transact(None, build, reading=True, prefetch=self._prefetch)
 
         async def choose_again(txn: TransactionBuilder) -> UploadTarget:
             if (current := await choose(txn)).uri != target.uri:
@@ -107,7 +113,9 @@ class FileLock:
             abandoned = seen if now() - seen_at >= LOCK_TIMEOUT_S else ()
             try:
                 build = partial(self._lock, abandoned=abandoned)
-                self.target, self._path, done = await self._db.transact(None, build, reading=True)
+                self.target, self._path, done = await self._db.transact(
+                    None, build, reading=True, prefetch=self._prefetch
+                )
                 while self._path is not None and done is not None:
                     done = await self._db.transact(None, partial(self._clear_batch, self._path, done), reading=True)
             except _Locked as locked:
@@ -206,6 +214,8 @@ class FileLock:
                 raise Overloaded(f"{path.inner} was deleted while it was uploaded")  # clients repeat the upload on this
             if (own := await self._read_own(txn, path)) is None:
                 raise _Locked
+            if name:
+                await prefetch_edges(backend, txn, run, path)
             holders, recorded = await read_batch(backend, txn, path, await find_references(backend, txn, path), done)
             for holder in holders:
                 await follow_upload(backend, txn, holder, path, content, is_stored=is_stored)
@@ -223,9 +233,10 @@ class FileLock:
             return None
 
         done: set[int] | None = set()
+        prefetch = file_keys(backend, path) + (run_keys(backend, run, name, uri) if name else [])
         try:
             while done is not None:
-                done = await self._db.transact(action, partial(build, done), prefetch=[key])
+                done = await self._db.transact(action, partial(build, done), prefetch=prefetch)
         except _Locked:
             return False
         return True

@@ -33,7 +33,7 @@ from synod.metadata.objects.file_registry import Content, Registration, Release,
 from synod.metadata.storage.codec import decode_object, decode_type, encode
 from synod.metadata.storage.file_access import require_inside
 from synod.metadata.storage.file_paths import FilePath, parse_path
-from synod.metadata.storage.keys import trailing_id, type_prefix
+from synod.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
 from synod.metadata.storage.transaction import TransactionBuilder
 
 INLINE_BYTES_MAX: Final = 64 << 10
@@ -76,14 +76,25 @@ async def model_type_number(backend: Backend, txn: TransactionBuilder) -> int | 
     return None if item is None else decode_type(item).number
 
 
+async def references_prefix(backend: Backend, txn: TransactionBuilder, path: FilePath) -> bytes | None:
+    """Return the prefix of the references of the artifacts that may be holders of a path; None if none can be."""
+    prefix = backend.keys.references_of(path.group)
+    if path.kind != "mlflow":
+        return None if path.kind == "legacy" else prefix
+    number = await model_type_number(backend, txn)
+    return None if number is None else type_prefix(prefix, number)
+
+
+async def versions_prefix(backend: Backend, txn: TransactionBuilder, run: int) -> bytes | None:
+    """Return the prefix of the edges from a run to its model versions; None if the store has no versions."""
+    number = await model_type_number(backend, txn)
+    return None if number is None else type_prefix(backend.keys.edges_of(run, EdgeCode.OUTPUTS), number)
+
+
 async def find_references(backend: Backend, txn: TransactionBuilder, path: FilePath) -> list[int]:
     """Return the ids of the artifacts that may be holders of a path, and require that there is no other at commit."""
-    prefix = backend.keys.references_of(path.group)
-    if path.kind == "mlflow":
-        if (number := await model_type_number(backend, txn)) is None:
-            return []
-        prefix = type_prefix(prefix, number)
-    references = await txn.get_prefix(prefix) if path.kind != "legacy" else []
+    prefix = await references_prefix(backend, txn, path)
+    references = await txn.get_prefix(prefix) if prefix else []
     return [
         trailing_id(ref.key) for ref in references if path.kind == "upload" or overlap(ref.value.decode(), path.inner)
     ]

@@ -12,8 +12,12 @@ from synod.metadata.assets.stages import STAGES
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.storage import id_scan
 from synod.metadata.uploads.files import record_upload
 from tests.support.mlflow_routes import (
+    API,
+    DIRECTORY,
+    FILE,
     OLD_TAGS,
     PARAM,
     POINT,
@@ -269,3 +273,34 @@ async def test_cached_files_follow_additions_renames_and_deletions(site):
     await site.md.delete(files["d/b"])
     await mount(site, scenario, "d/k")
     assert await listed() == "cdefghijkz"
+
+
+async def test_a_small_upload_takes_seven_trips(site):
+    scenario = await Scenario("a").create(site.near)
+    for name in ("warm", "measured"):
+        with site.meter.measure() as cost:
+            response = await scenario.send(site.near, f"PUT {FILE}", path=f"{DIRECTORY}/{name}.txt")
+    assert (response.status_code, cost.writes, cost.trips) == (200, 2, 7), cost.log
+
+
+async def test_listing_versions_takes_no_range_for_each_of_them(site, monkeypatch):
+    monkeypatch.setattr(id_scan, "FEW_GROUPS", 2)
+    metadata, costs = AsyncMetadata(site.meter.attach(twin(site.md.backend.db.store))), []
+    await site.mlflow.registry.models.create("net")
+
+    async def post(path, **body):
+        return (await site.other.post(API + path, json=body)).raise_for_status().json()
+
+    for count in (4, 8):
+        for number in range(count - 4, count):
+            run = (await post("runs/create", experiment_id="0"))["run"]["info"]["run_id"]
+            model = (await post("logged-models", experiment_id="0", source_run_id=run))["model"]["info"]["model_id"]
+            await post("runs/outputs", run_id=run, models=[{"model_id": model, "step": 7}])
+            await post("runs/log-batch", run_id=run, metrics=[POINT | {"value": number, "model_id": model}])
+            await post("model-versions/create", name="net", source=f"models:/{model}", run_id=run, model_id=model)
+        await metadata.model_versions("net")
+        with site.meter.measure() as cost:
+            versions = await metadata.model_versions("net")
+        assert [(each.step, each.metrics) for each in versions] == [(7, {"m": number}) for number in range(count)]
+        costs.append(cost.requests)
+    assert costs[1] - costs[0] == 4 * 4  # the keys of the version, its run, its logged model and that one's edge
