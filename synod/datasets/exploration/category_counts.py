@@ -22,9 +22,10 @@ THINNED_MIN: Final = 20
 def count_categories(space: Workspace, old: SampleTable, new: SampleTable, name: str) -> NDArray[np.int64]:
     """Return the rows of each value as an array of the shape (2, values). Blank text is no value."""
     for is_new, samples in enumerate((old, new)):
-        stored = [f"{is_new}::TINYINT AS is_new", "CASE WHEN trim(c0) <> '' THEN hash(trim(c0)) END AS value"]
+        stored = [f"{is_new}::TINYINT AS is_new", "hash(trim(coalesce(c0, ''))) AS value"]
         space.load("categories", samples, [name], stored)
-    counts = "SELECT count(*) - sum(is_new) AS a, sum(is_new) AS b FROM categories WHERE value NOT NULL GROUP BY value"
+    present = "FROM categories WHERE value <> hash('')"
+    counts = f"SELECT count(*) - sum(is_new) AS a, sum(is_new) AS b {present} GROUP BY value"
     found = np.array(space.rows(f"SELECT a, b, count(*) FROM ({counts}) GROUP BY a, b ORDER BY a, b"), np.int64).T
     space.drop("categories")
     pairs, repeats = found[:2], found[2]

@@ -1,6 +1,6 @@
 """`diff`: the samples, columns, distributions and files that differ between two versions.
 
-Only each sample's key and a 64-bit hash of each of its cells are kept. The examples are read in a second pass.
+Only each sample's key and a 64-bit hash of each of its cells are kept. The examples are looked up afterwards.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         growing = {*keys, *_intersection(*row_numbers)}
         measured = [name for name in common if new.unit == "rows" or name not in {PATH, DIGEST}]
         drift = measure_drift(space, old, new, measured, growing)
+        changes = _read_examples(space, old, new, found)
     return Diff(
         before=before.name,
         after=after.name,
@@ -83,7 +84,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
         unit=new.unit,
         key=tuple(keys),
         files=_compare_files(before, after),
-        examples=_read_examples(old, new, found),
+        examples=changes,
         drift=drift,
         **counts,
         **overlaps,
@@ -211,9 +212,11 @@ def _totals(count: int, added: int, removed: int, changed: int) -> dict[str, Any
     return {"added": added, "removed": removed, "changed": changed, "unchanged": count - added - changed}
 
 
-def _read_examples(old: SampleTable, new: SampleTable, found: list[_Example]) -> tuple[SampleChange, ...]:
-    before = old.take(a for a, _, _ in found if a is not None)
-    after = new.take(b for _, b, _ in found if b is not None)
+def _read_examples(
+    space: Workspace, old: SampleTable, new: SampleTable, found: list[_Example]
+) -> tuple[SampleChange, ...]:
+    before = old.take((a for a, _, _ in found if a is not None), space.batches)
+    after = new.take((b for _, b, _ in found if b is not None), space.batches)
     return tuple(
         SampleChange(None if a is None else before[a], None if b is None else after[b])
         if a is None or b is None

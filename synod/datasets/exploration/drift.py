@@ -72,16 +72,18 @@ class _Reservoir:
 
     def add(self, cells: Any, draws: NDArray[np.float64]) -> None:
         """Count a batch, whose rows have each drawn a number between 0 and 1."""
+        is_blank = np.zeros(len(cells), bool)
         if self._kind == pa.string():
             cells = pc.utf8_trim_whitespace(cells)
+            spelling = np.asarray(pc.index_in(cells, pa.array(["", *MISSING])).fill_null(-1))
             # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
-            missing = [""] if self._is_text_in_both else ["", *MISSING]
-            cells = pc.if_else(pc.is_in(cells, pa.array(missing)), None, cells)
-            self._placeholders += pc.sum(pc.is_in(cells, pa.array(MISSING)), min_count=0).as_py()
-        self._rows, self._missing = self._rows + len(cells), self._missing + cells.null_count
-        if _is_opaque(self._kind) or cells.null_count == len(cells):
+            is_blank = spelling == 0 if self._is_text_in_both else spelling >= 0
+            self._placeholders += int(np.count_nonzero((spelling > 0) & ~is_blank))
+        missing = cells.null_count + int(np.count_nonzero(is_blank))
+        self._rows, self._missing = self._rows + len(cells), self._missing + missing
+        if _is_opaque(self._kind) or missing == len(cells):
             return
-        is_chosen = np.asarray(cells.is_valid()) & (draws < self._share)
+        is_chosen = np.asarray(cells.is_valid()) & ~is_blank & (draws < self._share)
         cells, lengths = cells.filter(is_chosen), np.zeros(is_chosen.sum())
         if self._kind == pa.string():
             lengths = np.asarray(pc.utf8_length(cells), float)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import posixpath
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -128,11 +128,13 @@ class SampleTable:
         )
         return [(files[row.column(PATH)[0].as_py()], row) for row in rows]
 
-    def take(self, positions: Iterable[int]) -> dict[int, dict[str, str | None]]:
-        """Return some samples as text, reading no further than the last of them."""
+    def take(
+        self, positions: Iterable[int], read: Callable[[SampleTable, Sequence[str]], Iterator[Any]]
+    ) -> dict[int, dict[str, str | None]]:
+        """Return some samples as text, reading no further than the last of them. ``read`` stands for `batches`."""
         found: dict[int, dict[str, str | None]] = {position: {} for position in sorted(positions)}
         for group in column_groups(self.schema.names) if self.is_columnar else [self.schema.names]:
-            for position, row in _rows_at(self.batches(group), found):
+            for position, row in _rows_at(read(self, group), found) if found else ():
                 found[position] |= {name: cell_text(row.column(name)) for name in group}
         return found
 

@@ -48,3 +48,12 @@ def test_groups_of_columns_change_no_result_and_parse_a_file_once(table, monkeyp
     monkeypatch.setattr(DelimitedText, "_parse", lambda *arguments: scans.append(1) or parse(*arguments))
     profile(old)
     assert len(scans) == 1
+
+
+@pytest.mark.parametrize("key", ["id", None])
+def test_a_diff_with_examples_parses_each_file_once(table, monkeypatch, key):
+    old, new = table("old.csv", "id,a\n1,x\n2,y\n3,z\n"), table("new.csv", "id,a\n2,y\n3,w\n4,v\n")
+    scans, parse = [], DelimitedText._parse
+    monkeypatch.setattr(DelimitedText, "_parse", lambda *arguments: scans.append(1) or parse(*arguments))
+    assert {"id": "4", "a": "v"} in [each.after for each in diff(old, new, key=key).examples]
+    assert len(scans) == 2
