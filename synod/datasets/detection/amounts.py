@@ -6,6 +6,7 @@ differences of logarithms, so that they mean the same for small and large amount
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
@@ -109,14 +110,14 @@ class Amounts:
         self.logs: Floats = np.arcsinh(numbers / self.units)
         self.sample = np.random.default_rng(0).permutation(len(numbers))[:SAMPLE_ROWS]
         self._is_extreme = np.isnan(_without_extremes(self.logs))
-        self.fits = self._fit_all(self.sample)
+        self.fits = dict(self._fit_all(self.sample))
         # Wrong cells can keep the best predictor from being selected. So learn again, from the rows that seem right.
         is_doubtful = np.isnan(numbers[self.sample][:, np.isnan(numbers).mean(axis=0) < OUTER_SHARE]).any(axis=1)
         for fit in self.fits.values():
             sizes = np.nan_to_num(np.abs(fit.residuals[self.sample]))
             is_doubtful |= sizes > max(2 * fit.ordinary, np.quantile(sizes, 1 - OUTER_SHARE))
         if is_doubtful.any() and (~is_doubtful).sum() >= max(ROWS_MIN, len(self.sample) / 3):
-            for k, fit in self._fit_all(self.sample[~is_doubtful]).items():
+            for k, fit in self._fit_all(self.sample[~is_doubtful]):
                 if k in self.fits and BETTER_FACTOR * fit.cost < self.fits[k].cost:
                     self.fits[k] = fit
 
@@ -128,14 +129,16 @@ class Amounts:
             related[k, fit.model.predictors] = related[fit.model.predictors, k] = 1
         return related
 
-    def _fit_all(self, rows: Ints) -> dict[int, Fit]:
+    def _fit_all(self, rows: Ints) -> Iterator[tuple[int, Fit]]:
+        """Yield the fits one at a time, because each has several arrays of all rows."""
         if np.isnan(self.numbers[rows]).all(axis=0).any():
-            return {}
+            return
         linear, logs = _without_extremes(self.numbers[rows]), _without_extremes(self.logs[rows])
         regressions = {k: each for k in range(linear.shape[1]) if (each := _fit_sum(linear, k)) is not None}
         totals = fit_totals(linear, regressions)
-        fits = {k: self._fit(k, totals.get(k, each), linear, logs) for k, each in regressions.items()}
-        return {k: fit for k, fit in fits.items() if fit is not None}
+        for k, each in regressions.items():
+            if (fit := self._fit(k, totals.get(k, each), linear, logs)) is not None:
+                yield k, fit
 
     def _fit(self, k: int, as_sum: LinearModel | TotalModel, linear: Floats, logs: Floats) -> Fit | None:
         """Return the better of a sum and a regression on some rows' logarithms, or None if both predict too few."""

@@ -19,7 +19,7 @@ from synod.datasets.detection.constraints import Constraint, Operand
 from synod.datasets.detection.labels import Labels
 from synod.datasets.detection.notation import Notation, NumberStyle, parse_time
 from synod.datasets.detection.table import Table
-from synod.datasets.detection.values import shape
+from synod.datasets.detection.values import shapes_of
 from synod.datasets.missing_values import MISSING, is_missing
 
 FRACTIONAL_SHARE_MIN: Final = 0.25
@@ -51,10 +51,8 @@ class CanonicalTable:
         columns, floats = list(self._source.columns), dict(self._source.floats)
         for place, spelling in self._spellings.items():
             column = columns[place]
-            distinct = Column.of(column.name, map(spelling.to_canonical, column.values))
-            codes = distinct.codes[column.codes]
-            columns[place] = replace(distinct, codes=codes, counts=np.bincount(codes))
-            floats[column.name] = frozenset(distinct.values if column.is_numeric else ())
+            columns[place] = column.respell(spelling.values)
+            floats[column.name] = frozenset(columns[place].values if column.is_numeric else ())
         return replace(self._source, columns=tuple(columns), floats=floats)
 
     def columns_with_wrong_spelling(self, labels: Labels) -> frozenset[int]:
@@ -107,11 +105,24 @@ class _Spelling:
 
     def __init__(self, column: Column, respell: _Respell) -> None:
         self._column, self._respell = column, respell
-        self._canonical = {value: respell(value) or value for value in column.values}
-        if len(nulls := _NULLS.intersection(column.values)) == 1:  # of two spellings, one may be an error
-            self._canonical |= dict.fromkeys(nulls, "")
-        self._sources = {canonical: value for value, canonical in self._canonical.items()}
-        self._is_identity = all(value == canonical for value, canonical in self._canonical.items())
+        nulls = _NULLS.intersection(column.values)
+        emptied = nulls if len(nulls) == 1 else ()  # of two spellings, one may be an error
+
+        def translate(value: str) -> str:
+            canonical = "" if value in emptied else respell(value) or value
+            return value if canonical == value else canonical  # the two tables share an unchanged text
+
+        self.values = tuple(map(translate, column.values))
+        """The canonical spelling of each of the column's distinct values."""
+        self._is_identity = self.values == column.values
+
+    @cached_property
+    def _canonical(self) -> dict[str, str]:
+        return dict(zip(self._column.values, self.values, strict=True))
+
+    @cached_property
+    def _sources(self) -> dict[str, str]:
+        return dict(zip(self.values, self._column.values, strict=True))
 
     def to_canonical(self, value: str) -> str:
         return self._canonical[value] if value in self._canonical else self._respell(value) or value
@@ -161,7 +172,7 @@ def _respell_others(column: Column) -> _Respell | None:
     if any(values <= each for each in _TRUTH_VALUES):
         return lambda value: value.title() if value.title() in {"True", "False"} else None
     # Readers convert only ISO 8601. Any other date is text in every format.
-    if not all(value[4:5] == "-" and parse_time(value) for value in values) or len(set(map(shape, values))) > 1:
+    if not all(value[4:5] == "-" and parse_time(value) for value in values) or len(shapes_of(values).values) > 1:
         return None
     midnight = " 00:00:00"
     suffix = midnight if all(str(parse_time(value)).endswith(midnight) for value in values) else ""

@@ -7,12 +7,13 @@ reader has given the cells a type, the column has their values too.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, fields, replace
 from decimal import Decimal
 from functools import cached_property
-from itertools import compress
-from typing import TYPE_CHECKING, Any, Final
+from itertools import compress, count
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -22,6 +23,8 @@ from synod.datasets.missing_values import is_missing
 
 if TYPE_CHECKING:
     from synod.datasets.detection.typed_values import TypedValues
+
+T = TypeVar("T")
 
 FRACTIONAL: Final = (float, np.floating, Decimal)
 
@@ -54,6 +57,13 @@ def are_present(values: Sequence[str]) -> NDArray[np.bool_]:
     return np.array([bool(value.strip()) for value in values], bool)
 
 
+def encode(items: Iterable[T]) -> tuple[tuple[T, ...], NDArray[np.int64]]:
+    """Return the distinct items in the order of their first occurrence, and the position of each item among them."""
+    positions = defaultdict[T, int](count().__next__)
+    codes = np.fromiter(map(positions.__getitem__, items), dtype=np.int64)
+    return tuple(positions), codes
+
+
 @dataclass(frozen=True)
 class Column:
     """A column: `values` holds each distinct value once, `codes` the position of each row's value in it."""
@@ -77,9 +87,18 @@ class Column:
     @classmethod
     def of(cls, name: str, cells: Iterable[str]) -> Column:
         """Dictionary-encode a column's cells."""
-        positions: dict[str, int] = {}
-        codes = np.fromiter((positions.setdefault(cell, len(positions)) for cell in cells), dtype=np.int64)
-        return cls(name, tuple(positions), codes, np.bincount(codes, minlength=len(positions)))
+        values, codes = encode(cells)
+        return cls(name, values, codes, np.bincount(codes))
+
+    def cells(self) -> Iterator[str]:
+        """Iterate over the text of each row."""
+        return map(self.values.__getitem__, self.codes)
+
+    def respell(self, texts: Iterable[str]) -> Column:
+        """Return a column of plain text, with one of ``texts`` in place of each distinct value."""
+        values, new_codes = encode(texts)
+        codes = new_codes[self.codes]
+        return Column(self.name, values, codes, np.bincount(codes))
 
     @cached_property
     def notation(self) -> Notation:
@@ -97,6 +116,11 @@ class Column:
         return np.fromiter(map({"", *self.nulls}.__contains__, self.values), bool, len(self.values))
 
     @cached_property
+    def looks_missing(self) -> NDArray[np.bool_]:
+        """Which distinct values are empty or a placeholder, whatever the column's type; see `is_missing`."""
+        return np.fromiter(map(is_missing, self.values), bool, len(self.values))
+
+    @cached_property
     def is_present(self) -> NDArray[np.bool_]:
         """Which distinct values can match those of another row; see `are_present`."""
         if self.typed is not None:
@@ -111,21 +135,20 @@ class Column:
     @cached_property
     def numbers(self) -> NDArray[np.float64]:
         """Each distinct value as a number, or NaN."""
-        return np.array([self.notation.number(value) for value in self.values])
+        return np.fromiter(map(self.notation.number, self.values), float, len(self.values))
 
     @cached_property
     def is_numeric(self) -> bool:
         """True if nearly all cells are numbers or missing."""
         number_count = self.counts[~np.isnan(self.numbers)].sum()
-        present = np.array([not is_missing(value) for value in self.values])
-        return bool(number_count and number_count >= NUMERIC_SHARE_MIN * self.counts[present].sum())
+        return bool(number_count and number_count >= NUMERIC_SHARE_MIN * self.counts[~self.looks_missing].sum())
 
     @cached_property
     def style(self) -> NumberStyle | None:
         """How a numeric column spells its numbers, or None if their text follows no single style."""
         if not self.is_numeric:
             return None
-        numbers = [self.values[code] for code in np.flatnonzero(~np.isnan(self.numbers))]
+        numbers = list(compress(self.values, ~np.isnan(self.numbers)))
         style = NumberStyle.infer(numbers, self.notation)
         texts = [value for value in numbers if not self.is_stored_float(value)]
         if len(texts) < len(numbers):  # Beside stored floats, an integer was stored as a number too.
@@ -138,7 +161,7 @@ class Column:
         if self.style is not None:
             return not self.style.fraction_digits
         fractions = [found[3] for found in map(self.notation.match_number, self.values) if found]
-        return not any(fractions) if fractions else all(map(is_missing, self.values))
+        return not any(fractions) if fractions else bool(self.looks_missing.all())
 
     def is_stored_float(self, value: str) -> bool:
         """Return True for a float whose text is Python's, and so cannot be wrong."""

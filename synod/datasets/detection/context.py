@@ -40,6 +40,45 @@ class Cells:
     extra: tuple[str, ...] = ()
 
 
+class _Evidence:
+    """Accumulates what the predictors say about each cell, so that memory does not grow with their number."""
+
+    def __init__(self, count: int) -> None:
+        self._against, self._second, self._against_sum = (np.zeros(count) for _ in range(3))
+        self._support, self._support_sum, self._weight_sum = (np.zeros(count) for _ in range(3))
+        self._surprise = np.full(count, -np.inf)
+        self._alternative = np.zeros(count, np.int64)
+        """The value that the first predictor with the most evidence against the cell prefers."""
+        self._predictors = 0
+
+    def add(self, weights: Floats, share: Floats, other: Ints, other_share: Floats) -> None:
+        """Add a predictor, given the share of each cell's value in its group, and that of the best other value."""
+        against, support = weights * np.maximum(other_share - share, 0), weights * share
+        np.copyto(self._alternative, other, where=against > self._against)
+        np.maximum(self._second, np.minimum(self._against, against), out=self._second)
+        np.maximum(self._against, against, out=self._against)
+        np.maximum(self._support, support, out=self._support)
+        np.maximum(self._surprise, weights * np.log((other_share + 0.05) / (share + 0.05)), out=self._surprise)
+        self._against_sum += against
+        self._support_sum += support
+        self._weight_sum += weights
+        self._predictors += 1
+
+    def features(self, values: list[str], codes: Ints) -> Floats:
+        """Return the features of the cells, which have these ``codes`` of ``values``."""
+        total = self._weight_sum + 0.3
+        features = [
+            self._against,
+            self._second if self._predictors > 1 else self._against,
+            self._against_sum / total,
+            self._support,
+            self._support_sum / total,
+            self._surprise / 3,
+            self._against * _similarity(values, codes, self._alternative, self._against > 0.1),
+        ]
+        return np.array(features).T
+
+
 def measure(
     table: Table, cells: Cells, sources: Sequence[int] | None = None, trust: Trust | None = None
 ) -> tuple[Floats, list[int]]:
@@ -55,7 +94,7 @@ def measure(
     size = len(target.values) + len(cells.extra)
     original = target.codes[cells.rows]
     real = (original == cells.codes).astype(np.int64)
-    found, predictors = [], []
+    evidence, predictors = _Evidence(len(cells.rows)), []
     for k in range(len(table.columns)) if sources is None else sources:
         source = table.columns[k]
         if k == cells.column or len(source.values) > 0.9 * table.rows:
@@ -90,28 +129,10 @@ def measure(
         other_count = np.where(is_top, next_count[held], top_count[held]) - ((other == original) & ~real.astype(bool))
         reliability = others / (others + 1.0) * (trust(k, cells.column, cells.rows) if trust else 1)
         share, other_share = own / np.maximum(others, 1), np.maximum(other_count, 0) / np.maximum(others, 1)
-        found.append((weight * reliability, share, np.maximum(other_share - share, 0), other, other_share))
-    if not found:
+        evidence.add(weight * reliability, share, other, other_share)
+    if not predictors:
         return np.zeros((len(cells.rows), len(NAMES))), predictors
-    weights, share, excess, other, other_share = (np.array(each) for each in zip(*found, strict=True))
-    against = weights * excess
-    best = against.argmax(axis=0)
-    ranked = -np.sort(-against, axis=0)
-    total = weights.sum(axis=0) + 0.3
-    surprise = (weights * np.log((other_share + 0.05) / (share + 0.05))).max(axis=0)
-    columns = np.arange(len(best))
-    measures = np.column_stack(
-        [
-            ranked[0],
-            ranked[min(1, len(ranked) - 1)],
-            against.sum(axis=0) / total,
-            (weights * share).max(axis=0),
-            (weights * share).sum(axis=0) / total,
-            surprise / 3,
-            ranked[0] * _similarity([*target.values, *cells.extra], cells.codes, other[best, columns], ranked[0] > 0.1),
-        ]
-    )
-    return measures, predictors
+    return evidence.features([*target.values, *cells.extra], cells.codes), predictors
 
 
 def _similarity(values: list[str], codes: Ints, others: Ints, selected: Bits) -> Floats:

@@ -90,7 +90,7 @@ def _check_amounts(table: Table, is_anomalous: Bits) -> Iterator[_Suspects]:
     if not numeric:
         return
     for group in np.array_split(list(numeric), -(-len(numeric) // GROUP_COLUMNS)):
-        amounts = Amounts(np.column_stack([numeric[k] for k in group]))
+        amounts = Amounts(np.column_stack([numeric.pop(k) for k in group]))
         scores, is_unusual = score_amounts(amounts)
         for at in amounts.fits:
             place, offsets = int(group[at]), amounts.offsets(at)

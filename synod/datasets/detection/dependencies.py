@@ -20,7 +20,6 @@ import numpy as np
 from synod.datasets.detection.cells import Column
 from synod.datasets.detection.constraints import Constraint
 from synod.datasets.detection.table import Ints, Table
-from synod.datasets.missing_values import is_missing
 
 SAMPLE_ROWS: Final = 6000
 """Sample size for testing a candidate key. Whole groups are sampled."""
@@ -94,8 +93,7 @@ class _Agreement:
 
 def present_codes(column: Column) -> Ints:
     """Return the code of each row's value, or -1 where it is missing."""
-    missing = np.fromiter(map(is_missing, column.values), bool, len(column.values))
-    return np.where(missing[column.codes], -1, column.codes)
+    return np.where(column.looks_missing[column.codes], -1, column.codes)
 
 
 def groups_of(key: Sequence[Ints]) -> Ints:

@@ -131,6 +131,7 @@ class Detector:
         canonical, shape = self._canonical, self._missing.shape
         table, labels = canonical.table, canonical.translate_labels(source_labels)
         self._progress("scoring cells", 0, 1)
+        cross_checks = self._cross_checks  # they need much memory, so they are computed before the predictions
         general = labels.select(~isolated_errors(table, labels))
         with threadpool_limits(limits=1, user_api="blas"):
             substitutions = Substitutions(table, general)
@@ -143,7 +144,7 @@ class Detector:
                 self._generalize(substitutions, general, predictions, held_out, settings)
         self._signals.apply(general, held_out, predictions, THRESHOLD)
         flag_outliers(table, labels, predictions)
-        self._cross_checks.apply(labels, predictions, THRESHOLD)
+        cross_checks.apply(labels, predictions, THRESHOLD)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True

@@ -149,8 +149,11 @@ class Findings:
 
     def _cells(self, scores: Floats, limit: int | None) -> Iterator[Finding]:
         """Yield cells by descending score, skipping negative scores."""
-        order = np.argsort(-scores, axis=None, kind="stable")
-        for place in order[: min(int((scores >= 0).sum()), limit if limit is not None else scores.size)]:
+        flat = scores.ravel()
+        # Only the cells that can be among the first are sorted.
+        lowest = max(np.partition(flat, -limit)[-limit], 0) if limit and 0 < limit < len(flat) else 0
+        places = np.flatnonzero(flat >= lowest)
+        for place in places[np.argsort(-flat[places], kind="stable")][:limit]:
             row, column = divmod(int(place), len(self.table.columns))
             value = self.table.value(row, column)
             yield Finding(

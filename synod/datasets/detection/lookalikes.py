@@ -6,19 +6,21 @@ Its words do recur. Each function returns the likely spelling, which is also the
 
 from __future__ import annotations
 
+import heapq
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from functools import cache
-from itertools import pairwise
+from functools import lru_cache
+from itertools import compress, pairwise
+from operator import itemgetter
 from typing import Final, NamedTuple
 
+import numpy as np
 from rapidfuzz.distance import OSA
 
-from synod.datasets.detection.cells import Column
+from synod.datasets.detection.cells import Column, encode
 from synod.datasets.detection.table import Bits
 from synod.datasets.detection.values import CHARACTERS_MAX
-from synod.datasets.missing_values import is_missing
 
 LENGTH_MIN: Final = 3
 """Almost any shorter text is one edit away from another."""
@@ -32,6 +34,7 @@ RARE_MAX: Final = 3
 """A value in more cells, or a word in more values, is no typo."""
 COINCIDENCES_MIN: Final = 3
 """So many frequent words must resemble each other for their share to mean something."""
+CACHED_WORDS_MAX: Final = 50_000
 
 _DIGIT: Final = re.compile(r"\d")
 _LETTER: Final = re.compile(r"[^\W\d_]")
@@ -54,25 +57,25 @@ class Vocabulary:
     """Recurring texts, indexed by their deletions of one character, so that neighbours are found without a scan."""
 
     def __init__(self, counts: Mapping[str, int]) -> None:
-        self._counts = Counter(counts)
+        self._counts = counts
         self._by_deletion: dict[str, list[str]] = {}
-        for text, count in self._counts.most_common(REFERENCES_MAX):
+        for text, count in heapq.nlargest(REFERENCES_MAX, counts.items(), key=itemgetter(1)):
             if count >= DOMINANCE and LENGTH_MIN <= len(text) <= LENGTH_MAX:
-                for key in _deletions(text):
+                for key in set(_deletions(text)):
                     self._by_deletion.setdefault(key, []).append(text)
 
     def neighbours(self, text: str) -> set[str]:
         """Return the recurring texts that are one edit away."""
-        near = {each for key in _deletions(text) for each in self._by_deletion.get(key, ())}
+        near = {each for key in self._by_deletion.keys() & _deletions(text) for each in self._by_deletion[key]}
         return {each for each in near if OSA.distance(text, each, score_cutoff=1) == 1}
 
     def lookalike(self, text: str) -> Lookalike | None:
         """Return the most frequent text within one edit, if it outnumbers ``text``."""
-        if not self._by_deletion or len(text) > LENGTH_MAX + 1:
+        if not self._by_deletion or len(text) > LENGTH_MAX + 1 or not (neighbours := self.neighbours(text)):
             return None
-        own = max(self._counts[text], 1)
-        ranked = sorted((-self._counts[each], each) for each in self.neighbours(text))
-        if not ranked or -ranked[0][0] < DOMINANCE * own:
+        own = max(self._counts.get(text, 0), 1)
+        ranked = sorted((-self._counts[each], each) for each in neighbours)
+        if -ranked[0][0] < DOMINANCE * own:
             return None
         count, right = -ranked[0][0], ranked[0][1]
         is_certain = len(ranked) == 1 or count >= DOMINANCE * -ranked[1][0]
@@ -84,10 +87,11 @@ def value_lookalikes(column: Column, has_rare_shape: Bits) -> dict[int, Lookalik
 
     Neighbouring numbers are usually both right, so other digits count only in a value with a rare shape.
     """
-    counts = {value: n for value, n in zip(column.values, column.counts.tolist(), strict=True) if not is_missing(value)}
+    is_present, is_rare = ~column.looks_missing, column.counts <= RARE_MAX
+    counts = dict(zip(compress(column.values, is_present), column.counts[is_present].tolist(), strict=True))
     vocabulary, found = Vocabulary(counts), {}
-    for code, value in enumerate(column.values):
-        if not 0 < counts.get(value, 0) <= RARE_MAX or not (has_rare_shape[code] or _LETTER.search(value)):
+    for code, value in compress(enumerate(column.values), is_present & is_rare):
+        if not (has_rare_shape[code] or _LETTER.search(value)):
             continue
         near = vocabulary.lookalike(value)
         if near is not None and (has_rare_shape[code] or not _differ_in_digits(value, near.right)):
@@ -101,10 +105,10 @@ def word_lookalikes(column: Column) -> dict[int, Lookalike]:
     Words are counted once for each distinct value. Two adjacent words count too, for a lost or misplaced space.
     """
     texts = [value if len(value) <= CHARACTERS_MAX and _LETTER.search(value) else "" for value in column.values]
-    counts = Counter(text[start:end] for text in texts for start, end in _spans(text))
-    lookalike, found = cache(Vocabulary(counts).lookalike), {}
-    for code, text in enumerate(texts):
-        if column.counts[code] > 1:
+    counts = Counter(text[start:end] for text in filter(None, texts) for start, end in _spans(text))
+    lookalike, found = lru_cache(CACHED_WORDS_MAX)(Vocabulary(counts).lookalike), {}
+    for code, text in compress(enumerate(texts), column.counts == 1):
+        if not text:
             continue
         candidates = []
         for start, end in _spans(text):
@@ -123,13 +127,12 @@ def word_lookalikes(column: Column) -> dict[int, Lookalike]:
 
 def usual_spellings(column: Column) -> dict[int, str]:
     """Return, by their codes, the values that a more frequent one equals apart from case and spaces, with that one."""
-    keys = [" ".join(value.casefold().split()) for value in column.values]
-    usual = {keys[code]: code for code in column.counts.argsort(kind="stable").tolist()}
-    return {
-        code: column.values[usual[key]]
-        for code, key in enumerate(keys)
-        if column.counts[usual[key]] >= DOMINANCE * column.counts[code]
-    }
+    keys, key = encode(" ".join(value.casefold().split()) for value in column.values)
+    ascending, last = column.counts.argsort(kind="stable"), np.zeros(len(keys), np.int64)
+    np.maximum.at(last, key[ascending], np.arange(len(key)))
+    usual = ascending[last][key]
+    outnumbered = np.flatnonzero(column.counts[usual] >= DOMINANCE * column.counts)
+    return {code: column.values[usual[code]] for code in outnumbered.tolist()}
 
 
 def resemble_by_chance(column: Column) -> bool:
@@ -166,5 +169,5 @@ def _spans(text: str) -> Iterable[tuple[int, int]]:
     return [*words, *((first[0], second[1]) for first, second in pairwise(words))]
 
 
-def _deletions(text: str) -> set[str]:
-    return {text, *(text[:at] + text[at + 1 :] for at in range(len(text)))}
+def _deletions(text: str) -> list[str]:
+    return [text] + [text[:at] + text[at + 1 :] for at in range(len(text))]

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from synod.datasets.content import Data
+from synod.datasets.detection.cells import Column
 from synod.datasets.detection.findings import Findings
 from synod.datasets.detection.notation import value_key
 from synod.datasets.detection.readers import read_table
@@ -66,11 +67,11 @@ def _match(findings: Findings, version: Table, key: tuple[str, ...], spell: Call
         if name not in shared and (flagged or not shared):
             raise TableError(f"it has no column {name!r}")
     keyed = bool(key) and set(key) <= set(shared)
-    own, published = (_rows(table, key if keyed else shared, spell) for table in (checked, version))
-    if own == published:
+    own, published = (_respelt(table, key if keyed else shared, spell) for table in (checked, version))
+    if all(a.values == b.values and np.array_equal(a.codes, b.codes) for a, b in zip(own, published, strict=True)):
         rows = np.arange(checked.rows)
     else:
-        rows = _look_up(own, published, interchangeable=len(shared) == len(version.names))
+        rows = _look_up(_rows(own), _rows(published), interchangeable=len(shared) == len(version.names))
     for row, column in np.argwhere(findings.wrong).tolist() if keyed else ():
         name = checked.names[column]
         if spell(checked.value(row, column)) != spell(version.value(int(rows[row]), version.names.index(name))):
@@ -93,6 +94,10 @@ def _look_up(own: list[tuple[str, ...]], published: list[tuple[str, ...]], *, in
     return found
 
 
-def _rows(table: Table, names: Sequence[str], spell: Callable[[str], str]) -> list[tuple[str, ...]]:
+def _respelt(table: Table, names: Sequence[str], spell: Callable[[str], str]) -> list[Column]:
     columns = (table.columns[table.names.index(name)] for name in names)
-    return list(zip(*(np.array([*map(spell, each.values)], object)[each.codes] for each in columns), strict=True))
+    return [each.respell(map(spell, each.values)) for each in columns]
+
+
+def _rows(columns: Sequence[Column]) -> list[tuple[str, ...]]:
+    return list(zip(*(each.cells() for each in columns), strict=True))

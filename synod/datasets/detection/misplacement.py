@@ -39,13 +39,16 @@ PRIOR_LOGIT: Final = -4.0
 ROW_ORDER: Final = -1
 """The source of a term that compares a number with those of the adjacent rows."""
 
+_BySource = list[tuple[int, Ints]]
+"""Source columns, each with the group of every row, or with an order of the rows."""
+
 
 class _Encoding:
     """A column's values as categories and, if they are numbers, as ranks. -1 stands for neither."""
 
     def __init__(self, column: Column) -> None:
         self.codes = column.codes
-        self._present = np.array([not is_missing(value) for value in column.values])
+        self._present = ~column.looks_missing
         self._notation, numbers = column.notation, column.numbers
         self._sorted = np.sort(numbers[self.codes][~np.isnan(numbers[self.codes])])
         self.numeric = len(numbers) > 2 * BINS and 2 * len(self._sorted) > column.counts[self._present].sum()
@@ -131,18 +134,18 @@ class Misplacement:
 
     def __init__(self, table: Table) -> None:
         self._encodings = [_Encoding(column) for column in table.columns]
-        self._groups = [
+        groups = [
             (k, each.categories(binned=binned)[each.codes])
             for k, each in enumerate(self._encodings)
             for binned in each.views
         ]
         rows = np.arange(table.rows)
-        self._orders = [(ROW_ORDER, rows)]
+        orders = [(ROW_ORDER, rows)]
         for k, each in enumerate(self._encodings):
             if each.numeric:
                 ranks = each.ranks()[each.codes]
-                self._orders.append((k, np.argsort(ranks, kind="stable")[(ranks < 0).sum() :]))
-        self._terms = [self._fit(column) for column in range(len(table.columns))]
+                orders.append((k, np.argsort(ranks, kind="stable")[(ranks < 0).sum() :]))
+        self._terms = [self._fit(column, groups, orders) for column in range(len(table.columns))]
         self._scores = [self._evidence(column, rows).astype(np.float32) for column in range(len(table.columns))]
 
     def trust(self, source: int, target: int, rows: Ints) -> Floats:
@@ -165,11 +168,12 @@ class Misplacement:
         terms = (weight * term.score(cells) for term, weight in self._terms[column] if source in {None, term.source})
         return sum(terms, np.zeros(len(rows)))
 
-    def _fit(self, column: int) -> list[tuple[_Cooccurrence | _Trend, float]]:
+    def _fit(self, column: int, groups: _BySource, orders: _BySource) -> list[tuple[_Cooccurrence | _Trend, float]]:
         rng, codes = np.random.default_rng(0), self._encodings[column].codes
         rows = rng.choice(len(codes), min(len(codes), SAMPLE_ROWS), replace=False)
         sample, shuffled = Cells(column, rows, codes[rows]), Cells(column, rows, rng.permutation(codes[rows]))
-        useful = (term for term in self._candidates(sample, shuffled) if term.information >= INFORMATION_MIN)
+        candidates = self._candidates(sample, shuffled, groups, orders)
+        useful = (term for term in candidates if term.information >= INFORMATION_MIN)
         if not (terms := heapq.nlargest(TERMS_MAX, useful, key=lambda term: term.information)):
             return []
         features = np.column_stack([np.append(term.score(sample), term.score(shuffled)) for term in terms])
@@ -177,11 +181,13 @@ class Misplacement:
         weights = fit(features, noise, np.ones(len(noise)), mean=0 * ones, precision=10 * ones, nonnegative=True)
         return [(term, weight) for term, weight in zip(terms, weights.tolist(), strict=True) if weight]
 
-    def _candidates(self, sample: Cells, shuffled: Cells) -> Iterator[_Cooccurrence | _Trend]:
+    def _candidates(
+        self, sample: Cells, shuffled: Cells, groups: _BySource, orders: _BySource
+    ) -> Iterator[_Cooccurrence | _Trend]:
         target = self._encodings[sample.column]
-        for source, groups in self._groups:
+        for source, group in groups:
             if source != sample.column:
-                yield from (_Cooccurrence(source, groups, target, sample, binned=binned) for binned in target.views)
-        for source, order in self._orders:
+                yield from (_Cooccurrence(source, group, target, sample, binned=binned) for binned in target.views)
+        for source, order in orders:
             if source != sample.column and target.numeric:
                 yield _Trend(source, order, target, sample, shuffled)

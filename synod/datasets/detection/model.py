@@ -8,7 +8,9 @@ compensate for the scarcity of labelled ones, and on each column's expected erro
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from random import Random
 from typing import Any
 
@@ -71,8 +73,8 @@ class Settings:
 
 INTERCEPT_PRECISION = 3.0
 
-CHUNK = 100_000
-"""Cells scored per batch."""
+CHUNK = 4000
+"""Cells scored per batch. Their design matrix fits into the CPU's cache."""
 
 RULE_OF_THREE = 3.0
 """No errors among n labels bound the error rate by 3 / n with 95 % confidence."""
@@ -121,9 +123,9 @@ class Model:
             value = random_error(table, row, column, rng)
             if value != table.value(row, column):
                 synthetic.append((row, column, value))
-        size = len(profile.cells.dense)
+        size = table.rows * len(table.columns)
         self._background = np.random.default_rng(seed).choice(size, min(chosen.background, size), replace=False)
-        known = _expand_features(profile.cells.dense[self._background])
+        known = _expand_features(profile.dense(self._background))
         features = np.concatenate([known, _expand_features(profile.measure(synthetic).dense)]) if synthetic else known
         wrong = np.repeat([0.0, 1.0], [len(known), len(synthetic)])
         weights = np.where(wrong == 1, chosen.rate / max(len(synthetic), 1), (1 - chosen.rate) / len(known))
@@ -144,15 +146,23 @@ class Model:
                 start=self._mean,
             )
 
+    @cached_property
+    def _pretrained_probabilities(self) -> Floats:
+        found = self._scores(self._mean).reshape(len(self.profile.table.columns), -1)
+        for column in found:
+            column[:] = probability(column)
+        found.flags.writeable = False
+        return found
+
     def predict(self, labels: Labels, settings: Settings) -> Floats:
         """Fine-tune on the labels, and return each cell's error probability as (columns, rows).
 
         A labelled cell's probability comes from a fit without its fold (see `folds`).
         """
-        table, cells = self.profile.table, self.profile.cells
+        table = self.profile.table
         columns = len(table.columns)
         if not len(labels):
-            return probability(self._scores(self._mean)).reshape(columns, -1)
+            return self._pretrained_probabilities
         place = labels.columns * table.rows + labels.rows
         synthetic, source_labels = self._augment(labels)
         corrected = np.array(
@@ -160,8 +170,8 @@ class Model:
             dtype=np.int64,
         )
         corrections = [(labels.rows[i], labels.columns[i], labels.right[i]) for i in corrected]
-        parts = [_select_features(cells, place)]
-        parts += [_select_features(self.profile.measure(each)) for each in (corrections, synthetic) if each]
+        parts = [_design(self.profile.select(place))]
+        parts += [_design(self.profile.measure(each)) for each in (corrections, synthetic) if each]
         synthetic_columns = np.array([column for _, column, _ in synthetic], dtype=np.int64)
         # Use only the tokens that occur in the training examples.
         seen = [np.asarray(wide.sum(axis=0)).ravel() for _, wide in parts]
@@ -182,7 +192,7 @@ class Model:
         )
         precision[0] = INTERCEPT_PRECISION
         mean = np.pad(self._mean, (0, len(precision) - len(self._mean)))
-        dense, wide = _select_features(cells, self._background)
+        dense, wide = _design(self.profile.select(self._background))
         groups = self._background // table.rows
         sample = _stack_features(dense, wide[:, tokens], groups, columns)
 
@@ -266,21 +276,18 @@ class Model:
 
     def _scores(self, coefficients: Floats, tokens: Ints | None = None) -> Floats:
         """Return the logits of all cells."""
-        cells, known = self.profile.cells, len(self._mean)
-        scores = np.concatenate(
-            [
-                _expand_features(cells.dense[start : start + CHUNK]) @ coefficients[:known]
-                for start in range(0, len(cells.dense), CHUNK)
-            ]
-        )
+        profile, table, known = self.profile, self.profile.table, len(self._mean)
+        scores = np.zeros(table.rows * len(table.columns))
+        for cells in _chunks(0, len(scores)):
+            scores[cells] = _expand_features(profile.dense(cells)) @ coefficients[:known]
         if tokens is None:
             return scores
-        table = self.profile.table
         slopes, wide = np.split(coefficients[known:], [len(table.columns) * len(NAMES)])
-        for column, own in enumerate(slopes.reshape(-1, len(NAMES))):
-            rows = slice(column * table.rows, (column + 1) * table.rows)
-            scores[rows] += np.clip(cells.dense[rows], -3, 3) @ own.astype(np.float32)
-        return np.asarray(scores + (cells.wide[:, tokens] @ wide)[cells.kinds])
+        for column, own in enumerate(slopes.reshape(-1, len(NAMES)).astype(np.float32)):
+            for cells in _chunks(column * table.rows, (column + 1) * table.rows):
+                scores[cells] += np.clip(profile.dense(cells), -3, 3) @ own
+        scores += profile.weigh_tokens(tokens, wide)
+        return scores
 
 
 def folds(labels: Labels) -> list[Bits]:
@@ -289,8 +296,12 @@ def folds(labels: Labels) -> list[Bits]:
     return [fold == each for each in np.unique(fold)]
 
 
-def _select_features(measured: CellFeatures, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
-    return _expand_features(measured.dense[which]), measured.wide[measured.kinds[which]]
+def _chunks(start: int, end: int) -> Iterator[Ints]:
+    return (np.arange(first, min(first + CHUNK, end)) for first in range(start, end, CHUNK))
+
+
+def _design(measured: CellFeatures) -> tuple[Floats, Any]:
+    return _expand_features(measured.dense), measured.wide
 
 
 def _stack_features(dense: Floats, wide: Any, columns: Ints, column_count: int) -> Any:

@@ -57,12 +57,11 @@ class Notation:
         The spelling of ``floats`` says nothing about the text beside them, so it counts only if no text depends on it.
         """
         texts = [value for value in values if value not in floats]
-        marks, orders = Counter[str](), Counter[bool]()
-        for value in texts:
-            bare = _UNIT.sub("", value.strip())
-            marks.update(mark for mark, pattern in _NUMBERS.items() if pattern.fullmatch(bare))
-            if date := _DATE.fullmatch(value.strip()):
-                orders.update(each for each in (True, False) if int(date[3 if each else 1]) <= MONTHS)
+        # A number without a point or a comma fits both marks.
+        marked = [_UNIT.sub("", value.strip()) for value in texts if "." in value or "," in value]
+        marks = {mark: sum(map(bool, map(pattern.fullmatch, marked))) for mark, pattern in _NUMBERS.items()}
+        dates = filter(None, map(_DATE.fullmatch, map(str.strip, texts)))
+        orders = Counter(each for date in dates for each in (True, False) if int(date[3 if each else 1]) <= MONTHS)
         decimal = "" if marks["."] == marks[","] else max(marks, key=marks.__getitem__)
         day_first = None if orders[True] == orders[False] else orders[True] > orders[False]
         if floats and not decimal and not any(map(cls().is_ambiguous, texts)):
@@ -148,10 +147,15 @@ class NumberStyle:
     @classmethod
     def infer(cls, numbers: Iterable[str], notation: Notation) -> NumberStyle:
         """Return the only style that can have written all of these numbers."""
-        parts = [found for found in map(notation.match_number, numbers) if found and not found[4]]
-        thousands = next((separator[0] for each in parts if (separator := _SEPARATOR.search(each[2]))), "")
-        has_comma = thousands == "." or any(each[3] and each.re is _NUMBERS[","] for each in parts)
-        return cls("," if has_comma else ".", thousands, min((len(each[3] or "") for each in parts), default=0))
+        thousands, has_comma, fraction_digits = "", False, set()
+        for found in map(notation.match_number, numbers):
+            if found and not found[4]:
+                if not thousands and (separator := _SEPARATOR.search(found[2])):
+                    thousands = separator[0]
+                if found[3] and found.re is _NUMBERS[","]:
+                    has_comma = True
+                fraction_digits.add(len(found[3] or ""))
+        return cls("," if has_comma or thousands == "." else ".", thousands, min(fraction_digits, default=0))
 
     def spell(self, number: Decimal) -> str:
         """Write a number. Zero has no sign, because a workbook stores none."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 import logging
 import unicodedata
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from functools import partial
-from itertools import compress
+from functools import cache, partial
+from itertools import chain, compress
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,6 +38,8 @@ from synod.filestore.errors import NotATable, warn_about
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""
 
+BATCH_ROWS: Final = 4096
+
 
 def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
     """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
@@ -51,19 +53,16 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
         return _read_version(path, read_options(options))
     try:
         given = read_options(options)
-        names, rows, floats, file_format, stored, separator = read_cells(
+        names, columns, floats, file_format, stored, separator = read_cells(
             str(path), given, partial(warn_about, path), CELLS_MAX
         )
     except NotATable as error:
         raise TableError(str(error)) from None
-    if not rows:
+    if not any(columns):
         raise TableError(f"{path}: has a header and no rows")
     names = [normalize_text(name) for name in names]
-    for row in rows:
-        if not (joined := "".join(row)).isascii() or "\r" in joined:
-            row[:] = map(normalize_text, row)
     try:
-        table = Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
+        table = Table.from_cells(names, map(_normalize_cells, columns))
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
     table = table.with_floats((normalize_text(name), cells) for name, cells in floats.items())
@@ -72,6 +71,11 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     table = replace(table, options=msgspec.structs.replace(given, format=file_format, separator=separator or None))
     table = _with_file_values(table, stored, table.options)
     return _as_delimited_text(table) if file_format == "csv" else table
+
+
+def _normalize_cells(cells: list[str]) -> list[str]:
+    joined = "".join(cells)
+    return cells if joined.isascii() and "\r" not in joined else list(map(cache(normalize_text), cells))
 
 
 def _with_file_values(table: Table, stored: Any, options: ReadOptions) -> Table:
@@ -106,21 +110,25 @@ def require_size(data: Data, columns: int) -> None:
 
 
 def _read_version(data: Data, options: ReadOptions) -> Table:
-    if options == ReadOptions():
-        return _read_published(data)
     with extra("data"):
+        import pyarrow as pa
+
         from synod.datasets.content.tables.checked import read_for_check
 
-    table = _read_published(data.with_options(msgspec.structs.replace(options, types={})))
-    return replace(table, checked=read_for_check(data, options))
+    if options == ReadOptions():
+        table = _read_published(data)
+    else:
+        table = _read_published(data.with_options(msgspec.structs.replace(options, types={})))
+        table = replace(table, checked=read_for_check(data, options))
+    pa.default_memory_pool().release_unused()  # NumPy cannot reuse it: 90 MB after a million rows of CSV
+    return table
 
 
 def _read_published(data: Data) -> Table:
     require_size(data, len(data.schema.names))
     verbatim, values = data._verbatim(), data.to_arrow()
     rows = values if verbatim is data else verbatim.to_arrow()
-    columns = [[normalize_text(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
-    table = Table.from_cells([normalize_text(name) for name in rows.column_names], columns)
+    table = Table.from_cells([normalize_text(name) for name in rows.column_names], map(_texts, rows.columns))
     table = with_arrow_values(table, values, data, is_spelt=verbatim is not data)
     # The text of a parsed type, such as 1,200, is not the spelling of a float.
     parsed = {name for name, kind in data.options.types.items() if is_parsed_type(kind)} - float_fields(rows.schema)
@@ -131,6 +139,12 @@ def _read_published(data: Data) -> Table:
         return table
     typed = frozenset(normalize_text(each.name) for each in data.schema if str(each.type) != "string")
     return _as_delimited_text(replace(table, unparsed=typed, missing=frozenset(data.options.missing or ())))
+
+
+def _texts(column: Any) -> Iterator[str]:
+    """Iterate over the text of an Arrow column's cells. Only a batch of them is converted at once."""
+    batches = (column.slice(start, BATCH_ROWS).to_pylist() for start in range(0, len(column), BATCH_ROWS))
+    return chain.from_iterable(_normalize_cells(list(map(text, cells))) for cells in batches)
 
 
 def _as_delimited_text(table: Table) -> Table:

@@ -13,13 +13,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 import numpy as np
 from scipy.special import logsumexp, softmax
 
-from synod.datasets.detection.cells import Column
+from synod.datasets.detection.cells import Column, encode
 from synod.datasets.detection.dependencies import present_codes
 from synod.datasets.detection.labels import Labels
 from synod.datasets.detection.lookalikes import (
@@ -30,9 +31,8 @@ from synod.datasets.detection.lookalikes import (
     word_lookalikes,
 )
 from synod.datasets.detection.predictions import Predictions
-from synod.datasets.detection.table import Bits, Floats, Table
-from synod.datasets.detection.values import CHARACTERS_MAX, form, shape
-from synod.datasets.missing_values import is_missing
+from synod.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.values import CHARACTERS_MAX, form, shapes_of
 
 UNIQUE_SHARE: Final = 0.6
 """A column is nearly unique if this share of its cells have a value of their own."""
@@ -188,7 +188,8 @@ def _lower_without_signal(probabilities: Floats, exempt: Bits, has_signal: Bits,
 
 def _rare_shapes(column: Column) -> Bits:
     """Return which distinct values have a rare shape. The number of digits counts, and that of letters does not."""
-    return _with_rare_feature(column, [{_LETTER_RUN.sub(r"\1", shape(value))} for value in column.values])
+    shapes = shapes_of(column.values)
+    return _with_rare_feature(column, [{_LETTER_RUN.sub(r"\1", each)} for each in shapes.values], shapes.codes)
 
 
 def _rare_cases(column: Column) -> Bits:
@@ -205,13 +206,14 @@ def _rare_cases(column: Column) -> Bits:
     def word_form(word: str) -> str:
         return form(stems.get(word, word))
 
-    return _with_rare_feature(column, [set(map(word_form, each)) for each in words])
+    return _with_rare_feature(column, *encode(frozenset(map(word_form, each)) for each in words))
 
 
-def _with_rare_feature(column: Column, features: Sequence[set[str]]) -> Bits:
+def _with_rare_feature(column: Column, features: Sequence[AbstractSet[str]], codes: Ints) -> Bits:
+    """``codes`` gives each distinct value's set of ``features``."""
     counts, rows = Counter[str](), len(column.codes)
-    for own, count in zip(features, column.counts.tolist(), strict=True):
+    for own, count in zip(features, np.bincount(codes, column.counts).astype(int).tolist(), strict=True):
         counts.update(dict.fromkeys(own, count))
     rare = {feature for feature, count in counts.items() if count <= max(2, RARE_SHARE * rows)}
-    found = np.array([bool(own & rare) and not is_missing(v) for own, v in zip(features, column.values, strict=True)])
+    found = np.array([bool(own & rare) for own in features])[codes] & ~column.looks_missing
     return np.asarray(found & (column.counts[found].sum() <= RARE_CELLS_MAX * rows))

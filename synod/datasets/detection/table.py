@@ -102,17 +102,18 @@ class Table:
         return table if version is None else with_version_facts(table, version)
 
     @classmethod
-    def from_cells(cls, names: Sequence[str], columns: Sequence[Sequence[str]]) -> Table:
+    def from_cells(cls, names: Sequence[str], columns: Iterable[Iterable[str]]) -> Table:
         """Build a table from text columns."""
         if not names:
             raise TableError("the table has no columns")
-        lengths = {len(column) for column in columns}
+        encoded = tuple(Column.of(*each) for each in zip(names, columns, strict=True))
+        lengths = {len(column.codes) for column in encoded}
         if len(lengths) != 1:
             raise TableError(f"the columns have different lengths: {', '.join(map(str, sorted(lengths)))}")
         if not max(lengths):
             raise TableError("the table has no rows")
         _require_distinct(names)
-        return cls(tuple(Column.of(*each) for each in zip(names, columns, strict=True)), lengths.pop())
+        return cls(encoded, lengths.pop())
 
     def with_floats(self, columns: Iterable[tuple[str, Iterable[str]]]) -> Table:
         """Return the table with more values in `floats`. A column may be named repeatedly."""

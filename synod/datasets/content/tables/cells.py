@@ -1,4 +1,4 @@
-"""Reading a table file or URL as rows of strings, for error detection. CSV and workbooks do not need Arrow."""
+"""Reading a table file or URL as columns of strings, for error detection. CSV and workbooks do not need Arrow."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -25,12 +26,14 @@ from synod.filestore.sources import Source, file_name
 _FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
 """How the names of Arrow's types of fractional numbers begin."""
 
+_BATCH_ROWS: Final = 500
+
 
 class Cells(NamedTuple):
     """A table whose cells are text."""
 
     names: list[str]
-    rows: list[list[str]]
+    columns: list[list[str]]
     floats: dict[str, set[str]]
     """By column, the cells that the file stores as fractional numbers, or that the option ``types`` declares so."""
     file_format: str
@@ -69,10 +72,10 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             float_columns |= float_fields(reader.schema)
             _require_size(file, count * len(names), cells_max)
             stored = _read_all(reader)
-            rows = (row for batch in stored.to_batches() for row in _string_rows(batch))
+            rows = (row for batch in stored.to_batches(_BATCH_ROWS) for row in _string_rows(batch))
         _require_size(file, count * len(names), cells_max)
-        rows = list(rows)
-        if dialect is not None and options.empty_rows is None and first_empty_row(rows) is not None:
+        columns = _to_columns(rows, len(names))
+        if dialect is not None and options.empty_rows is None and _has_empty_row(columns):
             # In a table of one column, a quoted empty cell is a row whatever the option says.
             others = read_rows(file, replace(dialect, drop_empty=True), count)
             if sum(1 for _ in others) < count:
@@ -80,12 +83,26 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
                     "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
                     "releases that skipped such rows"
                 )
-        for index, name in enumerate(names):
+        for name, column in zip(names, columns, strict=True):
             if name in float_columns:  # a declared type does not say what a comma means
-                floats[name] = {row[index] for row in rows if "," not in row[index]}
-        return Cells(
-            list(names), rows, floats, found if dialect is None else "csv", stored, dialect.separator if dialect else ""
-        )
+                floats[name] = {cell for cell in column if "," not in cell}
+        file_format, separator = (found, "") if dialect is None else ("csv", dialect.separator)
+        return Cells(list(names), columns, floats, file_format, stored, separator)
+
+
+def _to_columns(rows: Iterable[list[str]], width: int) -> list[list[str]]:
+    """Transpose rows. The equal cells of a column share one string, so that memory grows with the distinct ones."""
+    columns: list[list[str]] = [[] for _ in range(width)]
+    distinct: list[dict[str, str]] = [{} for _ in range(width)]
+    remaining = iter(rows)
+    while batch := list(islice(remaining, _BATCH_ROWS)):
+        for column, seen, cells in zip(columns, distinct, zip(*batch, strict=True), strict=True):
+            column.extend(map(seen.setdefault, cells, cells))
+    return columns
+
+
+def _has_empty_row(columns: list[list[str]]) -> bool:
+    return first_empty_row(zip(*columns, strict=True)) is not None
 
 
 def format_of(file: TableFile, options: ReadOptions) -> str:

@@ -7,8 +7,8 @@ from synod.datasets.detection.values import NAMES, ColumnStatistics, form, shape
 
 
 def measures(cells, *values, own=0):
-    dense, odd = ColumnStatistics(Column.of("c", cells)).measure(values, own)
-    return [dict(zip(NAMES, row, strict=True)) for row in dense.tolist()], odd
+    dense, odd, _ = ColumnStatistics(Column.of("c", cells)).measure(values, own)
+    return [dict(zip(NAMES, row, strict=True)) for row in dense.tolist()], list(odd.cells())
 
 
 def test_shape_and_form_keep_signs_and_forget_letters():
