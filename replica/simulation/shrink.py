@@ -21,6 +21,7 @@ from replica.simulation.plan import Plan
 from replica.simulation.runner import SimulationFailure, run
 from replica.simulation.search.reduction import ScheduleReducer
 from replica.simulation.search.runner import ScheduleSearch
+from replica.simulation.violation import signature_of
 
 ATTEMPTS_MAX: Final = 400
 """Default limit on the runs that one minimisation may take."""
@@ -49,8 +50,9 @@ def shrink(
 ) -> ShrinkResult:
     """Minimise a failing plan. ``progress`` is called after every run with its number and the smallest plan so far.
 
-    A reduced plan must fail the same check, possibly at another replica or position. ``witness`` creates the invariant
-    checker for each run. Raises `ValueError` if ``plan`` does not fail.
+    A reduced plan must fail the same check, possibly at another replica or position. If the protocol raised an error,
+    it must raise the same type on the same line. ``witness`` creates the invariant checker for each run.
+    Raises `ValueError` if ``plan`` does not fail.
     """
 
     def failure_of(candidate: Plan) -> SimulationFailure | None:
@@ -66,7 +68,7 @@ def shrink(
     if plan.search is not None and first.schedule is not None:
         search = ScheduleSearch(plan, spec, replicas, checker_factory(spec, witness() if witness else None))
         best, attempts = plan, 1
-        schedules = ScheduleReducer(search, first.schedule, first.check).attempts()
+        schedules = ScheduleReducer(search, first.schedule, _signature(first)).attempts()
         for count, schedule in enumerate(islice(schedules, (attempts_max - 1) * SCHEDULES_PER_RUN)):
             best = replace(plan, search=replace(plan.search, schedule=schedule))
             if count % SCHEDULES_PER_RUN == 0:
@@ -85,7 +87,7 @@ def shrink(
         outcome = failure_of(smaller)
         if progress is not None:
             progress(attempts, best)
-        if outcome is None or outcome.check != failure.check:
+        if outcome is None or _signature(outcome) != _signature(first):
             return False
         best, failure = smaller, outcome
         return True
@@ -102,6 +104,11 @@ def shrink(
         while any(map(adopt_if_failing, _reductions(best))):
             pass
     return ShrinkResult(best, failure, attempts)
+
+
+def _signature(failure: SimulationFailure) -> str:
+    assert failure.__cause__ is not None
+    return signature_of(failure.__cause__)
 
 
 def _reductions(plan: Plan) -> Iterator[Plan]:

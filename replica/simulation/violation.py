@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import traceback
+
 
 class Violation(AssertionError):
     """A guarantee was violated. ``check`` names the check that failed.
@@ -18,3 +20,11 @@ class Violation(AssertionError):
 def check_of(error: BaseException) -> str:
     """Return the name of the check that an error has failed. Whatever the protocol raises counts as its own."""
     return error.check if isinstance(error, Violation) else "invariants of the protocol"
+
+
+def signature_of(error: BaseException) -> str:
+    """Return what tells one failure from another: the check, or for any other error its type and where it arose."""
+    if isinstance(error, Violation):
+        return error.check
+    *_, (frame, line) = traceback.walk_tb(error.__traceback__)
+    return f"{type(error).__name__} at {frame.f_code.co_filename}:{line}"

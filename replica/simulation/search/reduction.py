@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from replica.simulation.search.execution import Execution, Packet, Step
 from replica.simulation.search.runner import ScheduleSearch
 from replica.simulation.search.schedule import Action, Schedule
-from replica.simulation.violation import check_of
+from replica.simulation.violation import signature_of
 
 PAIR_DISTANCE_MAX: Final = 12
 """Two actions are removed together if they are at most this far apart."""
@@ -39,11 +39,11 @@ class LinkedAction(NamedTuple):
 
 
 class ScheduleReducer:
-    """Finds ever shorter schedules that fail the same check."""
+    """Finds ever shorter schedules that fail in the same way. ``signature`` is the failure's `signature_of`."""
 
-    def __init__(self, search: ScheduleSearch, failing: Schedule, check: str) -> None:
+    def __init__(self, search: ScheduleSearch, failing: Schedule, signature: str) -> None:
         self._search = search
-        self._check = check
+        self._signature = signature
         self.best = failing
         self._actions = [LinkedAction(index, action) for index, action in enumerate(failing.actions)]
 
@@ -97,7 +97,7 @@ class ScheduleReducer:
                 yield [each._replace(action=simpler) if each.id == linked.id else each for each in self._actions]
 
     def _try(self, candidate: Sequence[LinkedAction]) -> Schedule:
-        """Execute a candidate, and adopt what it executed if that fails the check and is simpler."""
+        """Execute a candidate, and adopt what it executed if that fails in the same way and is simpler."""
         execution = self._search.start(self.best)
         steps: dict[int, Step] = {}
         executed: list[LinkedAction] = []
@@ -119,7 +119,7 @@ class ScheduleReducer:
             execution.finish()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the protocol raises is a failure
             is_first = candidate is self._actions
-            if check_of(error) == self._check and (is_first or _cost(execution.schedule) < _cost(self.best)):
+            if signature_of(error) == self._signature and (is_first or _cost(execution.schedule) < _cost(self.best)):
                 self.best, self._actions = execution.schedule, executed
         return self.best
 
