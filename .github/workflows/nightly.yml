@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [containers, power-cuts, seeds, store-seeds, soak, zoo, model, model-copies, laws, slow-faults, slow-integration, slow-other, latest-peers, last-release, old-sqlite, lowest, newest, wheels]
+        part: [containers, power-cuts, seeds, store-seeds, soak, zoo, model, model-copies, laws, everyday, slow-faults, slow-integration, slow-other, latest-peers, last-release, old-sqlite, lowest, newest, wheels]
     steps:
       - uses: actions/checkout@v7
         with:

@@ -9,8 +9,11 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Final
 
+import msgspec
+
 from bench.figures.markdown import control_text, numbers, table
 from bench.figures.saved import Saved
+from bench.micro.everyday.report import HEADER, Row
 from bench.report.formatting import ratio_text
 from bench.results import Estimate, ratio
 
@@ -213,3 +216,10 @@ def idle(saved: Saved) -> str:
     memory = saved.output["memory_mb"]
     rows = [(side, 100 * cores, memory[side]["rss"]) for side, cores in saved.output["cores"].items()]
     return table(("three members", "CPU time, % of one core", "resident memory, MB"), rows)
+
+
+def everyday(saved: Saved) -> str:
+    """Tabulate the everyday tasks, the worst first."""
+    rows = [row.cells() for row in msgspec.convert(saved.output["rows"], list[Row])]
+    verdict = "Verdict: every task gave the expected result, on Synod and on its peer."
+    return "\n\n".join([table(HEADER, rows), *saved.output["skipped"], verdict])

@@ -55,6 +55,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "watches": micro_tables.watches,
     "fanout": micro_tables.fanout,
     "idle": micro_tables.idle,
+    "everyday": micro_tables.everyday,
 }
 """The tables, which are followed by their commands. One is published if a page has a region of its name."""
 

@@ -155,4 +155,7 @@ PLAN: Final = (
     Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2", details=("histograms",)),
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     _mlflow("many-runs", 230, "mlflow --runs 50000 --repetitions 3"),
+    Measurement(
+        "everyday", 1800, f"{_MICRO}everyday --mlflow PYTHON --json", "--scale 0.001", ("etcd", "MLflow", "PostgreSQL")
+    ),
 )

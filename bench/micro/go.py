@@ -29,9 +29,12 @@ def build(source: Path, program: Path) -> Path:
 
 
 @contextmanager
-def running_load(command: Sequence[str | Path]) -> Iterator[Callable[[str], Any]]:
-    """Run a program that answers each line with a line of JSON. Yield a function that sends one and awaits that."""
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+def running_load(command: Sequence[str | Path], **options: Any) -> Iterator[Callable[[str], Any]]:
+    """Run a program that answers each line with a line of JSON. Yield a function that sends one and awaits that.
+
+    ``options`` are those of `subprocess.Popen`.
+    """
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options) as process:
 
         def request(line: str) -> Any:
             assert process.stdin is not None

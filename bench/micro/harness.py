@@ -1,4 +1,4 @@
-"""The cluster set-up and the put loads that the microbenchmarks share."""
+"""The cluster set-up, the put loads and the process readings that the microbenchmarks share."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import random
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -77,3 +77,18 @@ def preload(cluster: Cluster, keys: Iterator[bytes], value_bytes: int = VALUE_BY
             await asyncio.gather(*(worker() for _ in range(PRELOAD_IN_FLIGHT)))
 
     run(load())
+
+
+def process_family(pid: int) -> list[int]:
+    """Return the ids of a process and of its descendants."""
+    import psutil  # an extra
+
+    return [pid, *(each.pid for each in psutil.Process(pid).children(recursive=True))]
+
+
+def peak_bytes(pid: int) -> int:
+    """Return the peak resident size of a process on Linux; 0 if it has ended."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        lines = Path(f"/proc/{pid}/status").read_text(encoding="utf-8").splitlines()
+        return sum(1024 * int(line.split()[1]) for line in lines if line.startswith("VmHWM:"))
+    return 0

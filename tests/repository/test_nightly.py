@@ -56,7 +56,9 @@ def test_a_night_goes_on_after_a_failure_and_has_the_parts_of_the_hosted_workflo
     for program in ("make", ".venv/bin/python", "tests/support/base_image.sh"):
         stub = tmp_path / program
         stub.parent.mkdir(parents=True, exist_ok=True)
-        stub.write_text('#!/bin/sh\ncase "$*" in zoo*) exit 1;; *nightly*|*--budget*) echo "ran $NIGHT of 9";; esac')
+        stub.write_text(
+            '#!/bin/sh\ncase "$*" in zoo*) exit 1;; *nightly*|*--budget*|*everyday*) echo "ran $NIGHT of 9";; esac'
+        )
         stub.chmod(0o755)
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "NIGHT": "7"}
     night = subprocess.run([tmp_path / ".ci/nightly", "all"], env=environment, capture_output=True, check=False)

@@ -7,7 +7,7 @@
 ``scale`` loads three replicas through the public client, times queries, and runs the consistency checker. ``compare``
 runs the ``metadata`` workload from many processes, interleaved on Synod, SQLite (WAL, ``synchronous=FULL``) and
 PostgreSQL (fsync on, if installed), and then verifies that all acknowledged writes exist. ``append`` measures metric
-points per second from one program. ``found`` times searches by metric, and ``pages`` does so through the console and
+points per second from one program. ``pages`` times searches of runs by their metrics, through the console and through
 MLflow. ``mlflow`` times MLflow's client against the console and against ``mlflow server`` on PostgreSQL. ``slow``
 measures the space and CPU time of points that arrive step by step, and ``many`` the reads of very long curves.
 ``files`` times a large upload and download through a console and through ``mlflow server``.

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.micro.harness import process_family
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.console_search import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
@@ -134,12 +135,6 @@ def run_rounds(
                     log(f"the servers gave different results for {case!r}")
                     same = False
     return timings, same
-
-
-def process_family(pid: int) -> list[int]:
-    import psutil  # an extra
-
-    return [pid, *(each.pid for each in psutil.Process(pid).children(recursive=True))]
 
 
 def cpu_times(pids: Iterable[int]) -> dict[int, float]:

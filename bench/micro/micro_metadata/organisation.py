@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.micro.harness import peak_bytes
 from bench.micro.micro_metadata.mlflow_api import cpu_times
 from bench.micro.micro_metadata.organisation_load import PROCESSES, SEARCHES, Load, Period, Schedule
 from bench.micro.micro_metadata.organisation_sites import System, mlflow_system, synod_system
@@ -183,8 +184,7 @@ def _summary(period: Period, schedule: Schedule) -> dict[str, Any]:
 def _peak_mb(system: System) -> float:
     """Return the sum of the peak resident sizes of the HTTP server's processes."""
     pids = set(system.pids()) - set(system.storage_pids())
-    lines = (line for pid in pids for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return sum(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / 1e6
+    return sum(map(peak_bytes, pids)) / 1e6
 
 
 def _table(results: Mapping[str, Any]) -> str:

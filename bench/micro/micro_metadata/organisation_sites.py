@@ -9,10 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.micro.harness import running_cluster
+from bench.micro.harness import process_family, running_cluster
 from bench.micro.micro_metadata.console_search import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
-from bench.micro.micro_metadata.mlflow_api import process_family
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from bench.micro.micro_metadata.organisation_load import PROJECTS, SMALL_RUNS, Site
 from bench.micro.micro_metadata.paced_calls import TIMEOUT_S, call_api

@@ -16,9 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from bench.micro.harness import process_family
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.databases import postgresql, servers
-from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times, process_family
+from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.stored_runs import fill_postgresql, fill_synod, small_runs
 from deploy import Cluster

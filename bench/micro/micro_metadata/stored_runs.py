@@ -62,12 +62,13 @@ def _run_info(number: int, experiment_id: str) -> RunInfo:
     )
 
 
-def small_runs(count: int) -> Iterator[StoredRun]:
-    """Yield runs of the default experiment, with three parameters and three metrics."""
-    rng = random.Random(1)
+def small_runs(count: int, *, seed: int = 1, experiment_id: str = "0") -> Iterator[StoredRun]:
+    """Yield runs of one experiment, with three parameters and three metrics."""
+    rng = random.Random(seed)
     for number in range(count):
         params = {"lr": str(rng.choice((0.1, 0.01))), "opt": rng.choice(("adam", "sgd", "lion")), "seed": str(number)}
-        yield StoredRun(_run_info(number, "0"), {name: rng.random() for name in ("loss", "acc", "f1")}, params)
+        metrics = {name: rng.random() for name in ("loss", "acc", "f1")}
+        yield StoredRun(_run_info(number, experiment_id), metrics, params)
 
 
 def wide_runs(experiment_ids: Sequence[str]) -> Iterator[StoredRun]:

@@ -12,10 +12,11 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
 
+from bench.micro.harness import process_family
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.console_search import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
-from bench.micro.micro_metadata.mlflow_api import process_family, run_rounds, timing_table
+from bench.micro.micro_metadata.mlflow_api import run_rounds, timing_table
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from deploy import Cluster
 

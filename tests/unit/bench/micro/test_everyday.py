@@ -1,0 +1,71 @@
+"""The arithmetic of the benchmark of everyday tasks, the order of its rows, and its refusal of wrong results."""
+
+import argparse
+import json
+import math
+import sys
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from bench.figures import micro_tables
+from bench.micro.everyday.meter import highest_bound_exceeded
+from bench.micro.everyday.report import Cost, Row, to_json, worst_first
+from bench.micro.everyday.runner import run_group
+from bench.micro.everyday.task import Command, Group, Task, nothing
+
+
+def row_of(name, own, peer=None, sizes=(100, 1000)):
+    """Return a row with these CPU seconds at the usual and the large size."""
+    costs = {"Synod": [Cost(cpu_s, 0, 300, 50) for cpu_s in own]}
+    costs |= {"etcd": [Cost(cpu_s, 0, 120) for cpu_s in peer]} if peer else {}
+    return Row(name, "list {} keys", sizes, "etcd" if peer else "", costs)
+
+
+def test_rows_are_ranked_by_how_far_their_ratio_or_their_growth_exceeds_its_target():
+    rows = [
+        row_of("idle", (0, 1), (0, 0)),
+        row_of("fine", (2, 10), (2, 20)),
+        row_of("slow", (1, 6), (1, 2)),
+        row_of("sizeless", (1, 90), (1, 90), sizes=(0, 0)),
+        row_of("quadratic", (1, 60)),
+        Row("failed", "", (100, 1000), "etcd", error="wrong"),
+        row_of("superlinear", (1, 20), (4, 40)),
+    ]
+    printed = json.loads(json.dumps([to_json(row) for row in worst_first(rows)]))
+    assert [(row["name"], row["ratio"], row["growth"]) for row in printed] == [
+        ("failed", None, None),
+        ("quadratic", None, 60),
+        ("slow", 3, 6),
+        ("superlinear", 0.5, 20),
+        ("sizeless", 1, None),
+        ("fine", 0.5, 5),
+        ("idle", None, None),
+    ]
+    table = micro_tables.everyday(SimpleNamespace(output={"rows": printed, "skipped": ["SKIPPED MLflow"]}))
+    assert table.splitlines()[3:5] == [
+        "| quadratic | list 1,000 keys | – | 60.00 | – | 60.0× | 300 | – | over 50 |",
+        "| slow | list 1,000 keys | etcd | 6.00, 2.00 | 3.00× | 6.0×, 2.0× | 300, 120 | 2.50× | over 50 |",
+    ]
+    assert "SKIPPED MLflow" in table
+
+
+@pytest.mark.parametrize(("added", "bound"), [((0, 0, 0), 0), ((5, 5, 5), 0), ((4, 5, 5), 0.05), ((4, 4, 5), 0.1)])
+def test_only_the_iterations_of_a_task_count_for_its_longest(added, bound):
+    before = Counter({0.05: 7, 0.1: 7, math.inf: 8})
+    assert highest_bound_exceeded(before, before + Counter(dict(zip(before, added, strict=True)))) == bound
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory of other processes in /proc")
+def test_a_task_has_no_figures_if_either_system_fails_or_gives_another_result():
+    right, wrong, failing = Command("echo {size}", int), Command("echo 2", int), Command("false")
+    steps = {"right": (right, right), "large": (wrong, right), "peer": (right, wrong), "status": (failing, None)}
+    group = Group("etcd", nothing, nothing, [Task(name, "", 40, nothing, *both) for name, both in steps.items()])
+    rows = run_group(group, argparse.Namespace(scale=0.5, seed=1, replicas=1, mlflow=""), has_peer=True)
+    assert [(row.error, list(map(len, row.costs.values()))) for row in rows] == [
+        ("", [2, 2]),
+        ("Synod, size 20: TaskFailed: the result is 2, and not 20", []),
+        ("etcd, size 20: TaskFailed: the result is 2, and not 20", []),
+        ("Synod, size 2: TaskFailed: false exited with status 1: ", []),
+    ]
