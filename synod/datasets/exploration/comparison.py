@@ -139,9 +139,10 @@ class _Comparison:
         stored += [f"hash({cell}) AS h{n}" for n, cell in enumerate(cells[len(keys) :])]
         return self._space.load(table, samples, [*keys, *values], ["position", *stored])
 
-    def _require_unique(self, table: str, samples: SampleTable, keys: Sequence[str]) -> None:
+    def _require_unique(self, table: str, samples: SampleTable, keys: Sequence[str], count: int) -> None:
         stored = ", ".join(f"k{n}" for n in range(len(keys)))
-        if self._space.rows(f"SELECT 1 FROM {table} GROUP BY {stored} HAVING count(*) > 1 LIMIT 1"):
+        (distinct,) = self._space.row(f"SELECT count(*) FROM (SELECT DISTINCT {stored} FROM {table})")
+        if distinct < count:
             self._space.drop("old", "new")
             raise _RepeatedKey(samples.data.name)
 
@@ -154,11 +155,11 @@ class _Comparison:
         changed_columns: dict[int, list[str]] = {}
         space.rows("CREATE TABLE pairs (a BIGINT, b BIGINT)")
         for number, group in enumerate(column_groups([name for name in self._columns if name not in keys])):
-            self._load("old", self._old, keys, group)
+            old_count = self._load("old", self._old, keys, group)
             count = self._load("new", self._new, keys, group)
             if number == 0:
-                self._require_unique("old", self._old, keys)
-                self._require_unique("new", self._new, keys)
+                self._require_unique("old", self._old, keys, old_count)
+                self._require_unique("new", self._new, keys, count)
             self._find_changes(keys, group)
             sums = "".join(f", count(*) FILTER (d{n})" for n in range(len(group)))
             _, *counts = space.row(f"SELECT count(*){sums} FROM changes")
