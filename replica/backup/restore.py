@@ -24,7 +24,6 @@ from replica.consensus.interface import ConfigurationError, validate_configurati
 from replica.consensus.registry import find_protocol
 from replica.files.unfinished import is_unfinished
 from replica.node.config import NodeConfig
-from replica.node.embedded import embedded_config
 from replica.node.errors import NodeFailure
 from replica.node.seeding import Seed, VerifiedBackup
 from replica.node.startup import format_seeded
@@ -98,6 +97,8 @@ def restore_embedded(
     file: Path, url: str, *, replace: bool = False, revision_gap: int | None = None, command: str = COMMAND
 ) -> Restored:
     """Restore the store ``local:``, ``local:DIRECTORY`` or ``file:PATH``. Raises `BackupError`, `InvalidArgument`."""
+    from replica.node.embedded import embedded_config  # it imports a whole replica, which no other restore needs
+
     port = open_port(url, PortOptions())
     data = Path(port.endpoints[0].partition(":")[2])
     restore = partial(restore_replica, file, replace=replace, revision_gap=revision_gap, command=command)

@@ -2,6 +2,8 @@
 
 import json
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -250,3 +252,12 @@ def test_a_repeated_restore_of_a_cluster_replaces_only_its_own_files():
     synod("restore backup --folder new --replicas 1 --base-port 0")
     left = {path.name for path in Path("new").iterdir()}
     assert left == {"cluster.json", "endpoints", "replica-1", "notes.txt"}
+
+
+def test_restoring_a_replica_does_not_import_the_code_that_runs_one():
+    program = (
+        "import sys; from synod.cli import main; main(standalone_mode=False); "
+        "sys.exit('replica.node.engine' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program, "restore", "backup", "-c", "1.toml"], check=True)
+    assert read_identity(Path("lib/1")).replica == 1
