@@ -47,6 +47,10 @@ class SimulationSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the largest relative drift between two clocks that is safe with the parsed options, or None if safety
     does not depend on clocks. By default it is the option ``lease_drift``, while lease or local reads are offered.
     """
+    election_timeout: Callable[[Any], float] | None = None
+    """Returns the longest election timeout in seconds with the parsed options. Faults and deadlines scale with it.
+    By default it is the option ``election_timeout_max_s`` or ``election_timeout_s``, and otherwise 1.0.
+    """
     invariants: str = ""
     """The invariant checker: a built-in protocol's name, ``path.py:CLASS``, or "none". By default it is inferred from
     the messages.
@@ -74,7 +78,7 @@ def conventional_drift(options: Any, *, has_leases: bool) -> float | None:
     return getattr(options, "lease_drift", None) if has_leases else None
 
 
-def election_timeout(options_type: type[msgspec.Struct], options: Mapping[str, Any]) -> float:
-    """Return the election timeout in seconds, which is the simulator's unit of time; 1.0 if there is no such option."""
+def conventional_timeout(options_type: type[msgspec.Struct], options: Mapping[str, Any]) -> float:
+    """Return the election timeout of a protocol that declares none."""
     values = {field.name: field.default for field in msgspec.structs.fields(options_type)} | dict(options)
     return float(values.get("election_timeout_max_s", values.get("election_timeout_s", 1.0)))

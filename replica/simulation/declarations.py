@@ -13,7 +13,13 @@ from replica.consensus.interface import (
     parse_options,
     validate_configuration,
 )
-from replica.consensus.simulation_spec import UNDECLARED, OptionValues, SimulationSpec, conventional_drift
+from replica.consensus.simulation_spec import (
+    UNDECLARED,
+    OptionValues,
+    SimulationSpec,
+    conventional_drift,
+    conventional_timeout,
+)
 
 
 def declaration_of(spec: ProtocolSpec) -> SimulationSpec:
@@ -71,6 +77,14 @@ def drift_bound(spec: ProtocolSpec, options: Options) -> float | None:
     """Return the largest relative drift between two clocks that the protocol assumes; None if it assumes nothing."""
     parsed, declared = parse_options(spec, options), declaration_of(spec).clock_drift
     return declared(parsed) if declared else conventional_drift(parsed, has_leases=has_leases(spec, options))
+
+
+def election_timeout(spec: ProtocolSpec, options: Options) -> float:
+    """Return the simulator's unit of time in seconds. ``options`` may include those of another protocol."""
+    if (declared := declaration_of(spec).election_timeout) is None:
+        return conventional_timeout(spec.options, options)
+    own = {name: value for name, value in options.items() if name in spec.options.__struct_fields__}
+    return declared(parse_options(spec, own))
 
 
 def extreme_rates(drift: float) -> tuple[float, float]:

@@ -16,10 +16,17 @@ import msgspec
 
 from replica.consensus.interface import Configuration, Member, Options, ProtocolSpec, ReplicaId, parse_options
 from replica.consensus.registry import find_protocol
-from replica.consensus.simulation_spec import COMMON_VALUES, FINE_VALUES, election_timeout
+from replica.consensus.simulation_spec import COMMON_VALUES, FINE_VALUES
 from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
-from replica.simulation.declarations import declaration_of, draw_options, drift_bound, extreme_rates, is_weakened
+from replica.simulation.declarations import (
+    declaration_of,
+    draw_options,
+    drift_bound,
+    election_timeout,
+    extreme_rates,
+    is_weakened,
+)
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.emphasis import draw_named
 from replica.simulation.faults.moves import MOVE_KINDS, draw_moves
@@ -232,7 +239,7 @@ def draw_plan(
     fixed, faults, declared = options or {}, faults.fitted_to(spec), declaration_of(spec)
     chosen = draw_options(draw, spec, replicas, COMMON_VALUES, base={}, fixed=fixed)
     chosen = draw_options(random.Random(f"{seed}/options"), spec, replicas, declared.options, base=chosen, fixed=fixed)
-    timeout = election_timeout(spec.options, chosen)
+    timeout = election_timeout(spec, chosen)
     alias = "" if spec.simulation is None else ALIAS
     may_switch = faults.switches and declared.successors and not why_not_switchable(spec)
     successors = (*declared.successors, alias) if may_switch else ()
@@ -409,7 +416,7 @@ def _draw_switches(
         return []
     # The liveness check allows no protocol longer timeouts than the one under test has.
     others = {name: find_protocol(name) for name in declaration_of(spec).switches_to}
-    targets = {name: each for name, each in others.items() if election_timeout(each.options, fixed) <= plan.unit_s}
+    targets = {name: each for name, each in others.items() if election_timeout(each, fixed) <= plan.unit_s}
     targets = {plan.name_of(spec): spec} | {name: each for name, each in targets.items() if name != plan.name_of(spec)}
     drift = _drift_of(plan)
     varied = {name for each in targets.values() for name in declaration_of(each).options}

@@ -221,9 +221,10 @@ def _sweep(
     missing = [] if failures else _coverage_gaps(settings, survey)
     missing += survey.undecided_problems()
     if as_json:
+        sizes = {settings.replicas_for(seed) for seed in seeds[:COVERAGE_RUNS]}  # they repeat much sooner
         summary = {
             "protocol": settings.spec().name,
-            "replicas": settings.fewest_replicas(),
+            "replicas": sizes.pop() if len(sizes) == 1 else None,
             "runs": survey.runs,
             "events": survey.events,
             "operations": survey.operations,

@@ -38,6 +38,11 @@ def test_clocks_stay_within_the_drift_of_a_lease_that_is_set_by_hand(spec):
     assert max(map(drift, plans(spec, lease_s=0.0))) == 1.0
 
 
+def test_a_declared_election_timeout_is_the_unit_of_time():
+    declared = replace(RAFT.simulation, election_timeout=lambda options: options.heartbeat_s * 100)
+    assert plan_of(0, replace(RAFT, simulation=declared), 3, options={"heartbeat_s": 0.03}).unit_s == 3
+
+
 def test_a_declared_drift_bounds_the_clocks_of_a_protocol_without_lease_options():
     spec = replace(primary.PROTOCOL, simulation=SimulationSpec(clock_drift=lambda options: 0.2))
     assert 0.19 < max(map(drift, plans(spec))) < 0.2

@@ -11,8 +11,15 @@ from msgspec.structs import replace
 
 from replica.consensus.codec import Codec
 from replica.consensus.interface import ProtocolSpec
-from replica.consensus.simulation_spec import FINE_VALUES, election_timeout
-from replica.simulation.declarations import declaration_of, draw_options, drift_bound, extreme_rates, has_leases
+from replica.consensus.simulation_spec import FINE_VALUES
+from replica.simulation.declarations import (
+    declaration_of,
+    draw_options,
+    drift_bound,
+    election_timeout,
+    extreme_rates,
+    has_leases,
+)
 from replica.simulation.environment.timeline import Timeline
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker, bind
@@ -112,7 +119,7 @@ class ScheduleSearch:
 
     def _conduct(self, setting: Schedule) -> Conductor:
         execution = self.start(setting)
-        unit_s = election_timeout(self._spec.options, setting.options or {})
+        unit_s = election_timeout(self._spec, setting.options or {})
         return Conductor(execution, self._draw, self._settings, unit_s, transfers=self._plan.transfers)
 
     def _finish(self) -> None:

@@ -38,6 +38,12 @@ def test_clean_seeds_exit_with_zero_and_a_summary(synod):
     assert summary["failures"] == []
 
 
+@pytest.mark.parametrize(("seeds", "replicas"), [("0:3", 3), ("3:4", 5), ("0:4", None)])
+def test_the_summary_names_a_cluster_size_only_if_all_seeds_had_it(synod, monkeypatch, seeds, replicas):
+    monkeypatch.setattr("synod.cli.simulate._run_seed", lambda task: (task[1], None, "agreement", "violated"))
+    assert json.loads(synod("--protocol", "raft", "--seeds", seeds, "--json").stdout)["replicas"] == replicas
+
+
 @pytest.mark.parametrize(("seeds", "tried"), [("0:3", 3), ("0:20", 10)])
 def test_clean_runs_and_failures_add_up_to_the_seeds_tried(synod, monkeypatch, seeds, tried):
     monkeypatch.setattr("synod.cli.simulate._run_seed", lambda task: (task[1], None, "agreement", "violated"))
