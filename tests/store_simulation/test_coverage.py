@@ -28,6 +28,9 @@ EXCUSED = {
         "Maintenance": "Defragment MoveLeader",
         "Auth": "AuthEnable UserAdd UserGrantRole UserRevokeRole RoleAdd RoleGrantPermission",
     },
+    "It sends the pages of the simulated `Range`, at one revision. The gateway's tests compare the two.": {
+        "KV": "RangeStream"
+    },
     "They change the same replicated state as the simulated revocation. tests/integration/access has each.": {
         "Auth": "AuthDisable UserDelete UserChangePassword RoleDelete RoleRevokePermission",
     },

@@ -51,4 +51,5 @@ async def test_the_log_uses_the_same_names(tmp_path: Path) -> None:
         await eventually(lines, "a line of metrics")
     names = {name.removeprefix("synod_") for name, (kind, _) in documented().items() if kind == "gauge"}
     labelled = {"peer_round_trip_seconds", "protocol_info", "health", "certificate_expiry_timestamp_seconds"}
+    labelled |= {"quota_limit_bytes", "quota_used_bytes"}
     assert names - labelled <= lines()[-1].keys()

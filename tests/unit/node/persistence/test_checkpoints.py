@@ -22,7 +22,7 @@ async def test_a_busy_replica_checkpoints_later_but_within_twice_the_interval(mo
         config=SimpleNamespace(storage=StorageConfig(state_commit_ms=1000)),
         loop=SimpleNamespace(busy=False, halted=False, applier=SimpleNamespace(queue=SimpleNamespace(applied_bytes=0))),
         state=SimpleNamespace(ordered=None, checkpoint=lambda: None, machine=SimpleNamespace(gc_pending=False)),
-        metrics=SimpleNamespace(checkpoints=0),
+        metrics=Mock(checkpoints=0),
         spawn=asyncio.create_task,
         started=True,
     )
