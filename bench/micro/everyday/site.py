@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import json
 import random
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,7 +17,7 @@ from bench.micro.go import running_load
 from bench.micro.harness import running_cluster
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment
 from bench.targets.clusters import leader_first
-from replica.system.children import package_environment
+from replica.system.children import package_environment, python_command
 
 Facts: TypeAlias = dict[str, Any]
 """Named values: a site's addresses, a task's ``name`` and ``size``, its inputs, and its expected result."""
@@ -79,7 +78,10 @@ class Site:
 
     def run(self, program: str, *arguments: str) -> str:
         """Run a command in the site's directory, and return what it printed. Raises `TaskFailed`."""
-        modules = {"synod": [sys.executable, "-P", "-m", "synod.cli"], "mlflow": [self.mlflow, "-P", "-m", "mlflow"]}
+        modules = {
+            "synod": python_command("-m", "synod.cli", cwd=self.directory),
+            "mlflow": [self.mlflow, "-P", "-m", "mlflow"],
+        }
         command = [*modules.get(program, [program]), *arguments]
         (status, *usage), _ = self._call(commands.run, {"command": command, "environment": self.environment})
         self.client_usage.append(Usage(*usage))
@@ -98,8 +100,9 @@ class Site:
         """Return the connection to the process for a function's file, and its id, once its imports are done."""
         path = inspect.getfile(function)
         if path not in self._clients:
-            python = self.mlflow if function.__module__.endswith("mlflow_client") else sys.executable
-            command = [python, "-P", str(Path(__file__).with_name("client.py")), path]
+            is_mlflow = function.__module__.endswith("mlflow_client")
+            python = [self.mlflow, "-P"] if is_mlflow else python_command(cwd=self.directory)
+            command = [*python, str(Path(__file__).with_name("client.py")), path]
             log = self.stack.enter_context((self.directory / "clients.log").open("a"))
             send = self.stack.enter_context(running_load(command, cwd=self.directory, env=self.environment, stderr=log))
             self._clients[path] = send, send("null")

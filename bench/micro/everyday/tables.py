@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shlex
-import sys
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, Final
@@ -18,6 +17,7 @@ from bench.micro.everyday.programs import duckdb_queries, library
 from bench.micro.everyday.report import SYNOD
 from bench.micro.everyday.site import Facts, Site
 from bench.micro.everyday.task import Call, Command, Group, Task, nothing
+from replica.system.children import python_command
 
 ROWS: Final = 1_000_000
 SHOPS: Final = 1000
@@ -87,7 +87,7 @@ def synod_data(arguments: str, pick: Callable[[Any], Any]) -> Command:
 
 def duckdb(query: str, pick: Callable[[Any], Any]) -> Command:
     """Return a step that runs a query in a new process, and picks the result from its first row."""
-    line = shlex.join([sys.executable, "-P", duckdb_queries.__file__, query])
+    line = shlex.join(python_command(duckdb_queries.__file__, query))
     return Command(line, lambda text: pick(json.loads(text)[0]))
 
 
