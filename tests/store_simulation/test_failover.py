@@ -207,3 +207,19 @@ async def test_every_replica_of_merged_logs_applies_writes_under_a_partial_parti
         for count, store in enumerate(stores, start=1):
             assert (await store.add("count", 1)).value == count
         await cluster.converge()
+
+
+@simulated
+async def test_a_replica_of_merged_logs_catches_up_although_it_cannot_ask_a_leader_that_it_hears():
+    cluster = await start_cluster(protocol="mencius")
+    leader, _, behind = cluster.nodes
+    store, stranded = cluster.connect([leader]), cluster.connect([behind])
+    await asyncio.sleep(3)  # every log is with its home by then
+    await store.put("key", "seen")
+    with faults.refuse([behind.machine], leader):
+        with faults.refuse([leader.machine], behind):
+            missed = asyncio.ensure_future(store.put("key", "missed"))
+            await asyncio.sleep(0.05)
+        await missed
+        await eventually(lambda: behind.state.revision >= leader.state.revision, "it catches up", timeout_s=5)
+        assert (await stranded.get("key", consistency="stale")).value == b"missed"

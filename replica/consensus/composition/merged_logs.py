@@ -263,7 +263,7 @@ class MergedLogs(api.Protocol):
 
     def _poll_followers(self) -> None:
         for part, learner in zip(self._parts, self._learners, strict=True):
-            if learner.peers and (due := learner.poll(part.status())) is not None:
+            if (due := learner.poll(part.status())) is not None:
                 peer, request = due
                 self._state.send(peer, LogMessage(part.number, request))
 

@@ -18,7 +18,7 @@ decides in one round trip with three replicas, and in one and a half with more.
 
 **Replica failure.** Another replica is elected for the failed one's log, completes its proposals, and skips from then
 on. Nothing is delivered in the meantime: Mencius runs at the pace of its slowest replica. A returning replica gets its
-log back. Its clients retry lost commands, which sessions make safe. A voter that no longer hears some of the leaders
+log back. Its clients retry lost commands, which sessions make safe. A voter that no longer reaches some of the leaders
 polls the other followers for those logs, so each write then takes a few heartbeats longer.
 
 **Positions.** Only turns with commands get a position. A snapshot's metadata records each log's slot and round, and

@@ -1,8 +1,9 @@
 """Quotas on overlapping prefixes, which are set, lowered and removed while both APIs write against them."""
 
 from collections import Counter, deque
+from contextlib import suppress
 
-from replica.client.errors import Conflict, QuotaExceeded
+from replica.client.errors import Conflict, LeaseUnknown, QuotaExceeded
 from replica.kv import operations as kv
 from replica.kv import quota_operations, quotas
 from replica.kv.auth.records import PROTECTED_PREFIX
@@ -112,7 +113,8 @@ class Quotas(Workload):
                 prefix = random.choice(TIGHT[2:])
                 await store.transaction([], [kv.DeleteRange(prefix, kv.prefix_end(prefix)), put()])
             case 4:
-                await store.execute(put(lease=(await store.execute(kv.GrantLease(1500))).lease))
+                with suppress(LeaseUnknown):  # a fault may delay the put until the lease has expired
+                    await store.execute(put(lease=(await store.execute(kv.GrantLease(1500))).lease))
             case 5:
                 await store.execute(kv.ReclaimingTransaction((), (put(RECLAIMED),), (), random.random() < 0.5))
             case _:
