@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -55,6 +56,14 @@ def withdrawn_choice(private_home):
     """Keep a cluster that one test's `synod cluster up` has chosen from becoming the next one's store."""
     yield
     (private_home / "choice.json").unlink(missing_ok=True)
+
+
+@pytest.fixture(autouse=True)
+def forgotten_open_runs():
+    """Keep a run that one test leaves open from enclosing what the next one publishes."""
+    yield
+    if records := sys.modules.get("synod.metadata.objects.input_records"):
+        records._OPEN_RUNS.set(())
 
 
 @pytest.fixture(autouse=True)

@@ -45,7 +45,7 @@ async def test_a_long_source_is_drawn_from_its_outline(console, monkeypatch):
         await log(md, source, range(10_000), random.Random(0))
     fork = await fork_of(md, source, 9000)
     points = (await md.attempt_metrics(source.id, 1))["loss"]
-    monkeypatch.setattr(columns, "decode_column", lambda content: decoded.append(content) or decode(content))
+    monkeypatch.setattr(columns, "decode_column", lambda *given: decoded.append(given) or decode(*given))
     await assert_drawn(console, f"runs={fork.id}&forks={fork.id}&shared=1", points[:9000])
     await assert_drawn(console, f"runs={source.id}&attempt=all", points)
     assert 0 < len(decoded) <= 12  # of 79 for each

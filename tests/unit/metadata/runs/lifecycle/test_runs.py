@@ -198,7 +198,7 @@ async def test_an_interrupted_publish_commits_at_most_once(before, monkeypatch):
                 assert await state(md, draft) == "DRAFT"  # a read failed, before anything was sent
                 await interrupted.publish(draft)
             assert [each.version for each in await md.versions("iris")] == ["1.0.0"]
-            assert len([each async for each in md.audit(draft)]) == 2
+            assert [each.action async for each in md.audit(draft)] == ["draft", "publish"]
             report = await check(store, prefix=prefix)
             assert not report.count, (step, report.faults)
             if flaky.steps < step:
