@@ -118,12 +118,10 @@ def test_leases_from_the_shell(synod, store):
     assert synod("lease", "grant", "0").exit_code == 2
 
 
-def test_the_example_in_the_help_attaches_a_key_to_a_lease(synod, store, tmp_path):
-    (document,) = re.findall("echo '(.+)'", synod("lease", "--help").stdout)
-    path = tmp_path / "document"
+def test_the_example_in_the_help_attaches_a_key_to_a_lease(synod, store):
+    (example,) = re.findall("`synod (put --lease ID)`", synod("lease", "--help").stdout)
     with store.lease(600) as lease:
-        path.write_text(document.replace("ID", str(lease.id)))
-        assert synod("txn", str(path)).exit_code == 0
+        assert synod(*example.replace("ID", str(lease.id)).split(), "workers/a", "busy").exit_code == 0
         assert store.get("workers/a").lease == lease.id
 
 

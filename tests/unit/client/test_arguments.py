@@ -219,7 +219,7 @@ USUAL = {
     "items": {"key": "value"},
     "waiter": A_FUTURE,
     "key": "odd/key", "value": "1", "delta": 1, "revision": 0, "operation": Get(b"odd/key"), "conditions": (),
-    "then": (), "lease": 0, "name": "odd",
+    "then": (), "lease": 0, "name": "odd", "prefix": "odd/", "limit_bytes": 1 << 40,
 }  # fmt: skip
 """Values for the required arguments that are not under test."""
 

@@ -22,7 +22,7 @@ items = st.builds(KeyValue, st.binary(min_size=1, max_size=200), sizes, numbers,
 @given(st.lists(items, max_size=3), st.booleans())
 def test_items_decode_to_what_the_library_would_have_encoded(found, values):
     inner, outer = Body(), Body()
-    range_reads._encode(found, range_reads._KVS, inner, Mock(), values=values)
+    range_reads._encode(found, range_reads.KVS, inner, Mock(), values=values)
     outer.add_message(pb.ResponseOp.RESPONSE_RANGE_FIELD_NUMBER, inner)
     decoded = pb.ResponseOp.FromString(b"".join(outer.chunks))
     assert list(decoded.response_range.kvs) == [to_etcd_kv(each, value=values) for each in found]
