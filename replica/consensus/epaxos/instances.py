@@ -40,8 +40,8 @@ from .messages import (
 if TYPE_CHECKING:
     from .state import EPaxosState
 
-DOUBLINGS_MAX: Final = 6
-"""Each failed recovery doubles an instance's timeout, up to this many times."""
+DOUBLINGS_MAX: Final = 16
+"""Each failed recovery doubles an instance's timeout. This many times take any `recovery_s` to the limit."""
 
 DECISION_SYNCS: Final = 8
 """Syncs that a decision may take. An earlier recovery would only preempt a leader whose disk is as slow as this one."""

@@ -206,8 +206,13 @@ class Recovery:
 
     def _retransmit(self, attempt: Attempt) -> None:
         state, instance = self._state, attempt.instance
-        # Keep asking the silent members: a late reply can resolve a waiting recovery.
-        silent = [member for member in state.others if member not in attempt.answers]
+        # Keep asking the silent members: a late reply can resolve a waiting recovery. Each reply carries the value, so
+        # a repeated request would fill a slow link with copies.
+        silent = [
+            member
+            for member in state.others
+            if member not in attempt.answers and not state.links[member].is_transferring(state.now)
+        ]
         state.post_some(silent, Recover(attempt.ballot, instance.space, instance.number))
         if attempt.stage is RecoveryStage.VALIDATING:
             self._validate(attempt, [member for member in state.others if member in attempt.quorum - attempt.validated])
