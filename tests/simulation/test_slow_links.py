@@ -189,13 +189,13 @@ def test_an_object_is_not_stolen_back_and_forth_during_a_long_transfer(protocol,
     assert copies(cluster) < copies_max
 
 
-@pytest.mark.heavy
 def test_the_recoveries_of_epaxos_converge_if_a_transfer_takes_a_hundred_of_their_timeouts():
     cluster = idle_cluster("epaxos", recovery_s=0.05, fast_path=False)
     cluster.slow_links.check(SlowLinkFault(transfer_units=5, round_trip_units=0.5, interruption="restart"))
     assert copies(cluster) < 30
 
 
+@pytest.mark.heavy
 def test_the_check_passes_if_other_clients_evict_the_session_of_a_forwarded_put():
     spec = find_protocol("n2paxos")
     plan = plan_of(177, spec, 3)
