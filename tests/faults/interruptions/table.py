@@ -44,6 +44,7 @@ ROWS = [
     whole_or_refused("restore old.backup --replace", scenes.key_backups, views.keys, counts_store=True),
     whole_or_refused("restore backups --extract new.backup", scenes.metadata_backups, views.backup_file),
     of_metadata("restore backups --files", scenes.lost_files),
+    Row("restore-prefix key/ --from old.backup --overwrite", scenes.key_backups, views.keys),
     whole_or_refused("backup new.backup", scenes.keys, views.backup_file),
     whole_or_refused("backup new.backup --data store", scenes.keys, views.backup_file),
     Row("backup scheduled --keep 2", scenes.key_backups, views.scheduled_count, views.scheduled_backups),
@@ -112,15 +113,15 @@ REASONS = {
         cluster status, data diff, data evaluate, data impact, data profile, get, inspect, lease list, lease ttl,
         md attempts, md audit, md check, md find, md history, md lineage, md logs, md ls, md metrics, md promotions,
         md protect, md runs, md show, md types, md usage, md versions, member list, model disagreements, model predict,
-        range, role list, simulate, status, team list, team usage, top, user list, user restrictions, verify, version,
-        watch
+        quota list, range, role list, simulate, status, team list, team usage, top, usage, user list, user restrictions,
+        verify, version, watch
     """,
     "It makes one transaction or one call, which takes effect whole or not at all.": """
         add, auth create-token, auth disable, auth enable, auth login, auth logout, auth passwd, auth revoke-token,
         auth strict-leases, compact, delete, drain, leader move, leader prefer, lease grant, lease revoke, md cancel,
         put, retention off, retention on, role add, role delete, role grant-permission, role revoke-permission, txn,
         user add, user block, user delete, user grant-role, user passwd, user restore-role, user revoke-role,
-        use, user unblock
+        quota remove, quota set, use, user unblock
     """,
     "Its few writes are independent, and each sets a value that a repeat sets again.": """
         cluster heal, cluster kill, cluster partition, cluster pause, cluster resume, cluster stop, md root,
