@@ -18,7 +18,7 @@ METHODS = {
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
-_METHOD_OF_REQUEST = {method.input_type.name: name for name, method in METHODS.items()}
+_METHOD_OF_REQUEST = {method.input_type.name: name for name, method in METHODS.items() if name != "RangeStream"}
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
