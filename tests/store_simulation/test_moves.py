@@ -208,6 +208,20 @@ async def test_an_upstream_that_stalls_too_hands_its_calls_back(ending):
     assert (await client("", "Range", key=b"held/8")).count == (ending == "wins")
 
 
+@simulated
+async def test_a_forwarded_lock_call_leaves_its_queue_whenever_it_is_cancelled():
+    cluster, _, node = await start()
+    async with stalled(node):
+        client = Client(node, metadata=())
+        for step in range(60):
+            await client("", "LeaseGrant", ID=100 + step, TTL=600)
+            waiter = asyncio.create_task(client("", "Lock", name=b"held", lease=100 + step))
+            await asyncio.sleep(step * 0.0001)  # its join and its handover take a few milliseconds
+            waiter.cancel()
+            await asyncio.sleep(0.1)
+            assert not cluster.leader.state.history.latest(b"held/%x" % (100 + step)), step
+
+
 @pytest.mark.parametrize("recovers", [False, True])
 @pytest.mark.parametrize("ending", ["wins", "is cancelled"])
 @simulated

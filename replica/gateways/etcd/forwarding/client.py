@@ -32,6 +32,7 @@ from .protocol import (
     DECLINED,
     FORWARD,
     HANDOVER,
+    HANDOVER_TIMEOUT_S,
     POSITION_FIELD,
     RESPONSE_HEAD,
     RESUME,
@@ -68,7 +69,11 @@ class ForwardingClient:
             upstream.send(request)
             if resumes:
                 self._movable[upstream] = peer, None
-            size = await upstream.read_size()
+            try:
+                size = await upstream.read_size()
+            except asyncio.CancelledError:
+                await upstream.finish_handover()
+                raise
             if size is None:
                 raise errors.TIMED_OUT.error()
             if size > budget.response_bytes_max:
@@ -171,6 +176,8 @@ class _UpstreamCall:
         self._inbox = Inbox()
         self._first_chunk = b""
         self._error: Exception | None = None
+        self._is_taking_over = False
+        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.lost = False
         """The upstream has declined the call, or the connection has failed."""
         self.call = channel.open(path, self, metadata=metadata)
@@ -196,6 +203,11 @@ class _UpstreamCall:
             self._error = error
             self.call.cancel()
             self._inbox.close()
+
+    async def finish_handover(self) -> None:
+        """Wait for a position that this replica has agreed to take: the upstream no longer undoes that write."""
+        if self._is_taking_over and not self._inbox.closed:
+            await asyncio.wait([self._ended], timeout=HANDOVER_TIMEOUT_S)
 
     async def read_size(self) -> int | None:
         """Wait for the next response and return its size, or None after the last one."""
@@ -224,6 +236,7 @@ class _UpstreamCall:
 
     def message(self, data: bytes, /) -> None:
         if data == HANDOVER:
+            self._is_taking_over = True
             self.call.send(HANDOVER)
         else:
             self._inbox.put(self.call, data)
@@ -244,6 +257,8 @@ class _UpstreamCall:
             had_no_effect = DECLINED in trailers or status is Status.UNIMPLEMENTED or never_sent
             self._error = Interrupted(details) if had_no_effect or self._repeatable else errors.TIMED_OUT.error()
         self._inbox.close()
+        if not self._ended.done():
+            self._ended.set_result(None)
 
     def _take_position(self, encoded: str | bytes, reason: str) -> Exception:
         """Update the call's state at once, so that its write is undone even if its reader was just cancelled."""

@@ -43,6 +43,9 @@ DECLINED: Final = ("synod-outcome", "declined")
 
 HANDOVER: Final = b""
 
+HANDOVER_TIMEOUT_S: Final = 2.0
+"""For the origin's answer to `HANDOVER`. If it takes no positions, it has this long to retry and keep its place."""
+
 POSITION_FIELD: Final = "synod-position"
 """A trailer: the call's `CallState`, as JSON. The call must be resumed, and not repeated."""
 

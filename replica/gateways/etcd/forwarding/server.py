@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import aclosing, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import grpc
 import msgspec
@@ -38,6 +38,7 @@ from .protocol import (
     CHUNK_BYTES,
     DECLINED,
     HANDOVER,
+    HANDOVER_TIMEOUT_S,
     POSITION_FIELD,
     RESPONSE_HEAD,
     SERVICE,
@@ -48,9 +49,6 @@ from .protocol import (
 )
 
 T = TypeVar("T")
-
-HANDOVER_TIMEOUT_S: Final = 2.0
-"""For the origin's answer to `HANDOVER`. If it takes no positions, it has this long to retry and keep its place."""
 
 
 class ForwardingServer:
