@@ -13,6 +13,5 @@ the tasks in the terms of `task`. `runner` measures them on a `site` for each sy
   start, whereas a library's excludes its imports. A page's has no browser.
 - Memory is the sum of the peak resident sizes of the same processes. It includes mapped files, and what earlier tasks
   have left in the servers and in a library's process.
-- A replica's longest iteration is known only as a bucket of its histograms, and in elapsed time. So it includes syncs
-  and, on a busy machine, waits for a CPU.
+- A replica's longest iteration is the most CPU time that its event loop used at once, as `loop_probe` bounds it.
 """

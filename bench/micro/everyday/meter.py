@@ -1,27 +1,20 @@
-"""Measures the CPU time and the peak memory of process trees, and how long replicas hold their loops."""
+"""Measures the CPU time and the peak memory of process trees."""
 
 from __future__ import annotations
 
-import math
 import time
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
-from prometheus_client.parser import text_string_to_metric_families
 
 from bench.micro.harness import TIMEOUT_S, peak_bytes, process_family
-from bench.micro.micro_metadata.paced_calls import request
 
 IDLE_WINDOW_S: Final = 0.2
 IDLE_CORES: Final = 0.2
 """Servers that use less in a window are idle. Three idle replicas use about a quarter of it."""
-
-LOOP_HISTOGRAMS: Final = ("synod_turn_seconds_bucket", "synod_event_loop_lag_seconds_bucket")
-"""The first has every iteration of the main loop. The second samples what blocks the event loop between them."""
 
 
 class Usage(NamedTuple):
@@ -69,20 +62,3 @@ class Meter:
                 # This is the clock of `clock_getcpuclockid`. /proc counts ticks of 10 ms, and some tasks take two.
                 total_s += time.clock_gettime(~pid << 3 | 2) + times.children_user + times.children_system
         return total_s
-
-
-def read_loop_buckets(addresses: Iterable[str]) -> Counter[float]:
-    """Return the cumulative buckets of the replicas' `LOOP_HISTOGRAMS`, added up, by their upper bounds in seconds."""
-    buckets = Counter[float]()
-    for address in addresses:
-        for family in text_string_to_metric_families(request(f"http://{address}", "/metrics").decode()):
-            for sample in family.samples:
-                if sample.name in LOOP_HISTOGRAMS:
-                    buckets[float(sample.labels["le"])] += int(sample.value)
-    return buckets
-
-
-def highest_bound_exceeded(before: Counter[float], after: Mapping[float, int]) -> float:
-    """Return the highest bound that an observation has exceeded between two readings of cumulative buckets, or 0."""
-    added = {bound: count - before[bound] for bound, count in after.items()}
-    return max((bound for bound, count in added.items() if count < added[math.inf]), default=0.0)

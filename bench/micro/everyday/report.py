@@ -26,7 +26,7 @@ HEADER: Final = (
     "growth",
     "peak MB",
     "ratio",
-    "longest iteration, ms",
+    "longest iteration, CPU ms",
 )
 
 
@@ -36,8 +36,8 @@ class Cost(msgspec.Struct, frozen=True):
     cpu_s: float
     client_cpu_s: float
     peak_mb: float
-    loop_over_ms: float | None = None
-    """The highest bound of a histogram's bucket that an iteration of a replica exceeded. One of them is 100 ms."""
+    iteration_cpu_ms: float | None = None
+    """An upper bound of the CPU time that any iteration of a replica's event loop took."""
 
 
 class Row(msgspec.Struct):
@@ -85,7 +85,7 @@ class Row(msgspec.Struct):
             _format("{:.1f}×", *map(self.growth, systems)),
             _format("{:.0f}", *(cost.peak_mb for cost in large)),
             _format("{:.2f}×", self.ratio("peak_mb")),
-            _format("over {:g}", large[0].loop_over_ms),
+            _format("{:.0f}", large[0].iteration_cpu_ms),
         )
 
 

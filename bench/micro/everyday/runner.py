@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.micro.everyday.meter import Meter, highest_bound_exceeded, read_loop_buckets
+from bench.micro.everyday.loop_probe import probing_loops
+from bench.micro.everyday.meter import Meter
 from bench.micro.everyday.programs import commands
 from bench.micro.everyday.report import SIZE_FACTOR, SYNOD, Cost, Row
 from bench.micro.everyday.site import Facts, Site, TaskFailed
@@ -66,18 +67,18 @@ def _fill_row(row: Row, task: Task, steps: Mapping[Site, Step], size: int, *, is
 
 
 def _measure(site: Site, step: Step, facts: Facts, *, is_offline: bool) -> tuple[object, Cost]:
-    servers, addresses = ([], []) if is_offline else (site.servers, site.metrics_addresses)
+    servers, replicas = ([], {}) if is_offline else (site.servers, site.own_replicas)
     site.start_client(step.function if isinstance(step, Call) else commands.run)
     Meter(site.servers).read_when_idle()  # no task pays for the work that an earlier one has deferred
-    buckets = read_loop_buckets(addresses)
     site.client_usage.clear()
-    meter = Meter(servers)
-    output = step(site, facts)
-    usage = meter.read_when_idle()
+    with probing_loops(replicas) as longest_iterations_s:
+        meter = Meter(servers)
+        output = step(site, facts)
+        usage = meter.read_when_idle()
     client_cpu_s = sum(each.cpu_s for each in site.client_usage)
     return output, Cost(
         cpu_s=usage.cpu_s + client_cpu_s,
         client_cpu_s=client_cpu_s,
         peak_mb=(usage.peak_bytes + max((each.peak_bytes for each in site.client_usage), default=0)) / 1e6,
-        loop_over_ms=1000 * highest_bound_exceeded(buckets, read_loop_buckets(addresses)) if addresses else None,
+        iteration_cpu_ms=1000 * max(longest_iterations_s) if longest_iterations_s else None,
     )

@@ -41,7 +41,8 @@ class Site:
         self.system, self.directory, self.stack, self.seed, self.mlflow = system, directory, stack, seed, mlflow
         self.facts: Facts = {"replicas": replicas}
         self.servers: list[int] = []
-        self.metrics_addresses: list[str] = []
+        self.own_replicas: dict[int, str] = {}
+        """The client addresses of Synod's replicas, by process id."""
         self.client_usage: list[Usage] = []
         """That of each command and call."""
         self.environment = {
@@ -72,7 +73,8 @@ class Site:
         running = running_cluster(self.directory / "cluster", replicas=self.facts["replicas"], **settings)
         cluster = self.stack.enter_context(running)
         self.servers += [each.process for each in cluster.layout.replicas]
-        self.metrics_addresses += [each.metrics for each in cluster.layout.replicas if each.metrics]
+        if self.system == SYNOD:
+            self.own_replicas |= {each.process: each.client for each in cluster.layout.replicas}
         self.facts["endpoints"] = endpoints = leader_first(cluster)
         self.environment |= {"SYNOD_ENDPOINTS": endpoints, "ETCDCTL_ENDPOINTS": endpoints.partition(",")[0]}
 

@@ -2,15 +2,12 @@
 
 import argparse
 import json
-import math
 import sys
-from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
 from bench.figures import micro_tables
-from bench.micro.everyday.meter import highest_bound_exceeded
 from bench.micro.everyday.report import Cost, Row, to_json, worst_first
 from bench.micro.everyday.runner import run_group
 from bench.micro.everyday.task import Command, Group, Task, nothing
@@ -45,16 +42,10 @@ def test_rows_are_ranked_by_how_far_their_ratio_or_their_growth_exceeds_its_targ
     ]
     table = micro_tables.everyday(SimpleNamespace(output={"rows": printed, "skipped": ["SKIPPED MLflow"]}))
     assert table.splitlines()[3:5] == [
-        "| quadratic | list 1,000 keys | – | 60.00 | – | 60.0× | 300 | – | over 50 |",
-        "| slow | list 1,000 keys | etcd | 6.00, 2.00 | 3.00× | 6.0×, 2.0× | 300, 120 | 2.50× | over 50 |",
+        "| quadratic | list 1,000 keys | – | 60.00 | – | 60.0× | 300 | – | 50 |",
+        "| slow | list 1,000 keys | etcd | 6.00, 2.00 | 3.00× | 6.0×, 2.0× | 300, 120 | 2.50× | 50 |",
     ]
     assert "SKIPPED MLflow" in table
-
-
-@pytest.mark.parametrize(("added", "bound"), [((0, 0, 0), 0), ((5, 5, 5), 0), ((4, 5, 5), 0.05), ((4, 4, 5), 0.1)])
-def test_only_the_iterations_of_a_task_count_for_its_longest(added, bound):
-    before = Counter({0.05: 7, 0.1: 7, math.inf: 8})
-    assert highest_bound_exceeded(before, before + Counter(dict(zip(before, added, strict=True)))) == bound
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory of other processes in /proc")
