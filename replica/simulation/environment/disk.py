@@ -186,14 +186,18 @@ class Disk:
             _apply(self._view, writes)
         return lost
 
-    def corrupt(self, draw: random.Random) -> tuple[str, bytes] | None:
-        """Permanently corrupt a random protocol record. Return its table and key, or None if there is none."""
+    def corrupt(self, draw: random.Random, *, last: bool = False) -> tuple[str, bytes] | None:
+        """Permanently corrupt a protocol record. Return its table and key, or None if there is none.
+
+        The record is a random one or, with ``last``, the last of a random table.
+        """
         tables = [table for table in sorted(self._durable) if table != META_TABLE and self._durable[table]]
         if not tables:
             return None
         (table,) = draw.choices(tables, [len(self._durable[table]) for table in tables])
         keys = list(self._durable[table])
-        key = draw.choice((keys[-1], draw.choice(keys)))  # the end of a log is what the fewest peers have
+        # The end of a log is what the fewest peers have.
+        key = keys[-1] if last else draw.choice((keys[-1], draw.choice(keys)))
         self._durable[table][key] = CORRUPT
         if key in self._view.get(table, ()):
             self._view[table][key] = CORRUPT

@@ -16,6 +16,7 @@ from replica.simulation.faults.nemesis import Nemesis
 from replica.simulation.faults.scenarios import (
     CRASH_POINTS,
     FOLLOWER,
+    LAST_RECORD,
     LEADER,
     OTHER,
     SAME,
@@ -280,7 +281,7 @@ class FaultInjector:
         if host is None or not self._cluster.may_lose(host):
             return ""
         host.crash(power=True, why="log corruption")
-        corrupted = host.disk.corrupt(host.disk_draw)
+        corrupted = host.disk.corrupt(host.disk_draw, last=fault.detail == LAST_RECORD)
         self.world.after(0.1 * self.plan.unit_s, host.start)
         if corrupted is None:
             return ""

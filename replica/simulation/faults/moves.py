@@ -28,6 +28,7 @@ from replica.simulation.faults.scenarios import (
     ELECTION,
     EVERY,
     FOLLOWER,
+    LAST_RECORD,
     LEADER,
     NEW_BALLOT,
     NEXT,
@@ -210,7 +211,9 @@ def _lose_voter(move: Move) -> None:
     _fall_behind(move)
     move.write(LEADER, most=1)
     move.on(DECISION)
-    move.add(move.draw.choice(("wipe", "corrupt")), OTHER)
+    # Damage to a record that the voter has applied only stops it, which a wipe does too.
+    kind, detail = move.draw.choice((("wipe", ""), ("corrupt", LAST_RECORD)))
+    move.add(kind, OTHER, detail=detail)
     move.cut()
     _let_successor_decide(move)
 

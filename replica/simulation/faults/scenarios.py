@@ -41,6 +41,9 @@ ELECTION: Final = "election"
 DECISION: Final = "decision"
 """Triggers when a replica sends its first message after a decision that no other replica knows of."""
 
+LAST_RECORD: Final = "the last record"
+"""The detail of a corruption that hits the end of a table."""
+
 CUTS: Final = ("minority", "minority", "minority", "minority", "mute", "alone")
 """Shapes of the partition that a move makes: the largest minority is isolated; its sends are lost; one replica is
 isolated.
