@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import base64
+import codecs
 import datetime as dt
 import os
 from collections.abc import Mapping
@@ -18,7 +19,7 @@ from typing import Any, Final
 from replica.kv.auth.records import Token
 from replica.kv.operations import KeyValue, WatchEvent
 
-_SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
+_escape_ascii: Final = codecs.getencoder("unicode_escape")
 
 
 def from_argument(argument: str) -> bytes:
@@ -31,15 +32,23 @@ def escape_bytes(content: bytes) -> str:
     text = content.decode("utf-8", "surrogateescape")
     if text.isprintable():
         return text.replace("\\", "\\\\")
-    return "".join(map(_character, text))
+    return _escape_ascii(text)[0].decode() if text.isascii() else text.translate(_ESCAPES)
 
 
-def _character(character: str) -> str:
-    if character in _SHORT:
-        return _SHORT[character]
-    if character.isprintable():
+class _Escapes(dict[int, str]):
+    """A table for `str.translate` that computes each character's escape when it first occurs."""
+
+    def __missing__(self, code: int) -> str:
+        character = chr(code)
+        if character.isascii():
+            character = _escape_ascii(character)[0].decode()
+        elif not character.isprintable():
+            character = "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+        self[code] = character
         return character
-    return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+
+
+_ESCAPES: Final = _Escapes()
 
 
 def jsonable(content: bytes) -> str | dict[str, str]:

@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from replica.wire.typed import StatusReply
 from synod.cli import main
 from synod.cli.encoding import escape_bytes, jsonable
+from tests.support.calls import count_calls
 
 
 @pytest.fixture
@@ -214,6 +215,15 @@ def test_the_exit_statuses_are_documented(synod, command):
 )
 def test_escaping(content, text):
     assert escape_bytes(content) == text
+
+
+@pytest.mark.parametrize("start", [b"", "ü".encode()])
+def test_escaping_makes_no_call_for_each_character(start):
+    content = start + bytes(range(128)) * 10
+    text = escape_bytes(content)
+    assert text.isprintable()
+    assert text.encode().decode("unicode_escape").encode("latin-1") == content
+    assert count_calls(lambda: escape_bytes(content)) < 5
 
 
 def test_bytes_in_json_are_text_where_they_can_be():
