@@ -117,14 +117,18 @@ class WriteSchedule:
 
     # ----------------------------------------------------------------------------------------------------- construction
 
-    def _assign(self, jumps: Iterable[Jump], transaction_bias: float) -> list[Assignment]:
+    def _assign(
+        self, jumps: Iterable[Jump], transaction_bias: float, plain_only: Jump | None = None
+    ) -> list[Assignment]:
         """Explain as many missing writes of these jumps as possible.
 
         Transactions are preferred to puts with probability ``transaction_bias``, and are used anyway if puts run out.
+        Conditional puts come before both, except in the jump ``plain_only``.
         """
         assignments: list[Assignment] = []
         for jump in sorted(jumps, key=_last_of):
-            assignments += self._assign_conditional_puts(jump)
+            if jump is not plain_only:
+                assignments += self._assign_conditional_puts(jump)
             if jump.missing and self._draw.random() < transaction_bias:
                 assignments += self._assign_transactions(jump)
             puts = self._puts[jump.key]
@@ -229,7 +233,8 @@ class WriteSchedule:
             before = sum(jump.missing for jump in jumps.values())
             for assignment in old:
                 self._remove(assignment)
-            new = self._assign(jumps.values(), self._draw.random())
+            # A conditional put's short range may have no free gap, so every other attempt does without one.
+            new = self._assign(jumps.values(), self._draw.random(), target if attempt % 2 else None)
             if sum(jump.missing for jump in jumps.values()) <= before:
                 concerned |= jumps
                 if not target.missing:

@@ -105,3 +105,11 @@ def test_guesses_are_repaired_when_many_outcomes_on_few_keys_are_unknown():
         for seed in range(7)
     ]
     assert result.count(Method.WITNESS) >= 6, result
+
+
+@pytest.mark.parametrize("seed", [12, 18, 34, 57])
+def test_a_plain_put_explains_a_version_where_a_conditional_one_has_no_gap(seed, monkeypatch):
+    """The repair of a wrong first guess costs so much that a long history would exhaust its budget."""
+    monkeypatch.setattr("replica.verification.revision_order.Repair", None)
+    history = make_history(operations=1500, keys=100, model="kv", conditional=0.5, seed=seed)
+    assert check(history).verdict is Verdict.OK
