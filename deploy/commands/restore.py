@@ -102,11 +102,6 @@ def restore(
     FILE may be the directory or URL of `synod backup --all`. Run --files once too, before the replicas start. A backup
     file has no artifact files; if they are at another path now, run `synod md relocate`.
     """
-    from replica.backup.restore import restore_embedded, restore_replica
-    from replica.client import SynodError
-    from replica.consensus.interface import ConfigurationError
-    from replica.storage.snapshots.backup import BackupError
-
     if not complete_backup.is_repository(file):
         needs = "needs the directory or URL of `synod backup --all`"
         reject_options(needs, "snapshot", "only_list", "files", "extract")
@@ -133,6 +128,11 @@ def restore(
         _restore_local_cluster(file, snapshot, folder, revision_gap, layout)
         return
     reject_options("needs --folder", *layout)
+    from replica.backup.restore import restore_embedded, restore_replica
+    from replica.client import SynodError
+    from replica.consensus.interface import ConfigurationError
+    from replica.storage.snapshots.backup import BackupError
+
     try:
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
             from replica.node.config.exposure import awaits_authentication
@@ -253,7 +253,7 @@ def restore_cluster(
             gap = _default_revision_gap(file) if revision_gap is None else revision_gap
             cluster = Cluster.create(folder, node={"etcd": {"enabled": True}}, restoring=True, **layout)
             for config in cluster.configurations():
-                format_data_directory(config, backup=file, revision_gap=gap)
+                format_data_directory(config, backup=file, revision_gap=gap, verify_first=False)
             cluster.formatted()
     except (NodeFailure, ClusterError, OSError) as error:
         raise ClusterError(f"{error}; nothing was restored") from None
@@ -280,16 +280,13 @@ def _creating_cluster(directory: Path, command: str) -> Iterator[None]:
 def _default_revision_gap(file: Path) -> int:
     """Return an upper bound on the revisions issued since the backup."""
     from replica.kv.history_origin import REVISION_GAP
-    from replica.node.seeding import VerifiedBackup
+    from replica.node.seeding import BackupFile
     from replica.storage.quorum_loss import default_revision_gap
-    from replica.storage.snapshots.backup import BackupError, BackupReader
+    from replica.storage.snapshots.backup import BackupError
 
     try:
-        with BackupReader(file) as reader:
-            header = reader.header
-        return default_revision_gap(
-            VerifiedBackup(file).revision if header.per_key else header.revision, header.created
-        )
+        backup = BackupFile(file)
+        return default_revision_gap(backup.revision, backup.header.created)
     except BackupError:
         return REVISION_GAP  # formatting rejects the backup next, with a better message
 

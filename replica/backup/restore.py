@@ -25,7 +25,7 @@ from replica.consensus.registry import find_protocol
 from replica.files.unfinished import is_unfinished
 from replica.node.config import NodeConfig
 from replica.node.errors import NodeFailure
-from replica.node.seeding import Seed, VerifiedBackup
+from replica.node.seeding import BackupFile, Seed
 from replica.node.startup import format_seeded
 from replica.storage.data_directory import creating, is_formatted, restored_name, staging_path
 from replica.storage.disk.files import make_directory, remove_tree, sync_directory
@@ -81,7 +81,8 @@ def restore_replica(
             raise BackupError(f"members: must list all members of the new cluster, including replica {config.replica}")
         spec = find_protocol(config.protocol.name)
         validate_configuration(spec, config.initial_configuration())
-        backup = VerifiedBackup(file)
+        backup = BackupFile(file)
+        footer = backup.verify()
         cluster = _derive_identity(backup, config, label)
         config = msgspec.structs.replace(config, cluster=cluster, data=str(data), bootstrap=True, join=False)
         gap = default_revision_gap(backup.revision, backup.header.created) if revision_gap is None else revision_gap
@@ -90,7 +91,7 @@ def restore_replica(
             previous = _write(config, seed, command, replace=replace)
     except (StorageError, StreamLost, NodeFailure, ConfigurationError, OSError) as error:
         raise BackupError(f"{error}; nothing was restored") from None
-    return Restored(config, BackupSummary(backup.header, backup.footer), previous)
+    return Restored(config, BackupSummary(backup.header, footer), previous)
 
 
 def restore_embedded(
@@ -109,11 +110,11 @@ def restore_embedded(
     return restore(embedded_config(str(data)))
 
 
-def _derive_identity(backup: VerifiedBackup, config: NodeConfig, label: str) -> str:
+def _derive_identity(backup: BackupFile, config: NodeConfig, label: str) -> str:
     if len(config.members) == 1:
         return restored_name(config.cluster, uuid.uuid4().hex)
     members = sorted((member.replica, label or member.peer) for member in config.members)
-    inputs = msgspec.msgpack.encode((backup.header, backup.footer.digest, members))
+    inputs = msgspec.msgpack.encode((backup.header, backup.verify().digest, members))
     return restored_name(config.cluster, hashlib.sha256(inputs).hexdigest())
 
 

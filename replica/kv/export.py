@@ -19,7 +19,7 @@ from .layout import META, CorruptState
 from .machine import StateMachine
 from .objects.machine import KEYS
 from .objects.record import decode_record
-from .operations import SYSTEM_PREFIX, KeyValue
+from .operations import SYSTEM_PREFIX, KeyValue, prefix_end
 from .store import Reader
 
 Entry: TypeAlias = tuple[KeyValue, tuple[int, ...]]
@@ -34,6 +34,8 @@ CHANGED_KEYS_BYTES_MAX: Final = 256 << 20
 KEYS_PER_BATCH: Final = 256
 
 _KEY_OVERHEAD_BYTES: Final = 120
+
+_SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
 _REBUILT: Final = frozenset({b"state", b"beginning", b"feature_level", b"index", b"import"})
 """The records of ``meta`` that describe one cluster's history. All others are settings."""
@@ -72,11 +74,6 @@ def system_keys(machine: StateMachine) -> tuple[KeyValue, ...]:
     return tuple(item for key in keys if (item := machine.history.latest(key)) is not None)
 
 
-def ordered_entries(machine: StateMachine) -> Iterator[Entry]:
-    """Yield the live keys of a totally ordered state, ascending."""
-    return ((item, ()) for item in machine.history.stored_items() if not item.key.startswith(SYSTEM_PREFIX))
-
-
 def changed_entries(machine: StateMachine, revision: int, pause: Callable[[], None]) -> Iterator[Entry] | None:
     """Return the keys written or deleted after ``revision``, ascending; None if they are unknown or too many."""
     history = machine.history
@@ -104,20 +101,25 @@ def _look_up(history: History, keys: list[bytes]) -> Iterator[Entry]:
         done += len(items)
 
 
-def pages_at(reader: Reader, revision: int) -> Iterator[list[KeyValue]]:
+def pages_at(reader: Reader, revision: int, keys_max: int = 0) -> Iterator[list[KeyValue]]:
     """Yield the clients' keys at a revision whose versions have not been collected, ascending. Pages may be empty."""
-    for found in newest_versions(reader, b""):
-        page = []
-        for key, newest in found:
-            modified, created, version, lease, value = newest
-            if modified > revision:
-                record = record_at(reader, key, revision)
-                if record is None:
-                    continue
-                modified, created, version, lease, value = version_at(*record, revision)
-            if version and not key.startswith(SYSTEM_PREFIX):
-                page.append(KeyValue(key, value, created, modified, version, lease))
-        yield page
+    for found in newest_versions(reader, b"", keys_max):
+        page = [
+            KeyValue(key, value, created, modified, version, lease)
+            if modified <= revision
+            else _item_at(reader, key, revision)
+            for key, (modified, created, version, lease, value) in found
+            if version or modified > revision
+        ]
+        has_system_keys = found[0][0] < _SYSTEM_END
+        yield [item for item in page if item.version and not (has_system_keys and item.key.startswith(SYSTEM_PREFIX))]
+
+
+def _item_at(reader: Reader, key: bytes, revision: int) -> KeyValue:
+    if (record := record_at(reader, key, revision)) is None:
+        return tombstone(key)
+    modified, created, version, lease, value = version_at(*record, revision)
+    return KeyValue(key, value, created, modified, version, lease)
 
 
 def checksum_at(reader: Reader, pause: Callable[[], None], *, revision: int) -> int:

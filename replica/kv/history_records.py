@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from operator import itemgetter
+from itertools import chain, compress, islice
+from operator import itemgetter, ne
 from typing import Final
 
 import msgspec
@@ -35,46 +36,53 @@ RECORD_BYTES_MAX: Final = 4000
 """Versions of one key share a record up to this size, one LMDB page. A larger version has its own record."""
 
 SKIPPED_RECORDS_MAX: Final = 4
-"""Consecutive superseded records that a scan skips before it switches to seeking."""
+"""Superseded records for each key that a scan skips before it switches to seeking."""
 
 SOUGHT_KEYS: Final = 128
 """Keys that a scan seeks one by one before it tries sequential reading again."""
 
+_WITHOUT_REVISION: Final = slice(-REVISION_BYTES)
+
+_last_of = itemgetter(-1)
 _revision_of = itemgetter(0)
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def newest_versions(store: Reader, first: bytes) -> Iterator[list[tuple[bytes, Version]]]:
+def newest_versions(store: Reader, first: bytes, count: int = 0) -> Iterator[list[tuple[bytes, Version]]]:
     """Yield every stored key from ``first`` on with its newest version, tombstones included, a step's worth at a time.
 
-    The table must not be written while this runs.
+    ``count`` sets another number of keys than that of a step. The table must not be written while this runs.
     """
-    newest = _newest_records(store, escape(first))
-    while records := take_chunk(newest, STEP_RECORDS):
-        yield list(zip(keys_of(records), [versions[-1] for versions in decode_records(records)], strict=True))
+    for records in _newest_records(store, escape(first), count or STEP_RECORDS):
+        yield list(zip(keys_of(records), map(_last_of, decode_records(records)), strict=True))
 
 
-def _newest_records(store: Reader, low: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _newest_records(store: Reader, low: bytes, count: int) -> Iterator[list[tuple[bytes, bytes]]]:
     """Scan while keys have few records, and seek from key to key where they have many."""
     while True:
         seen = b""
-        skipped = 0
-        for record in store.scan(HISTORY, low, b""):
-            prefix = record[0][:-REVISION_BYTES]
-            if prefix != seen:
-                seen, skipped = prefix, 0
-                yield record
-            elif (skipped := skipped + 1) > SKIPPED_RECORDS_MAX:
-                break
-        else:
-            return
-        low = seen[: -len(TERMINATOR)] + AFTER_KEY
-        for _ in range(SOUGHT_KEYS):
-            found = store.seek(HISTORY, low)
-            if found is None:
+        rows = store.scan(HISTORY, low, b"")
+        while True:
+            if not (records := take_chunk(rows, count)):
                 return
-            yield found
-            low = found[0][: -REVISION_BYTES - len(TERMINATOR)] + AFTER_KEY
+            prefixes = [record_key[_WITHOUT_REVISION] for record_key, _ in records]
+            newest = list(compress(records, map(ne, prefixes, (seen, *prefixes))))
+            seen = prefixes[-1]
+            if len(records) > (SKIPPED_RECORDS_MAX + 1) * len(newest):
+                break
+            yield newest
+        sought = chain(newest, islice(_seek_keys_after(store, seen), SOUGHT_KEYS))
+        while records := take_chunk(sought, count):
+            yield records
+            seen = records[-1][0][_WITHOUT_REVISION]
+        low = seen[: -len(TERMINATOR)] + AFTER_KEY
+
+
+def _seek_keys_after(store: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the newest record of each key after the one whose records have ``prefix``."""
+    while (found := store.seek(HISTORY, prefix[: -len(TERMINATOR)] + AFTER_KEY)) is not None:
+        yield found
+        prefix = found[0][_WITHOUT_REVISION]
 
 
 def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] | None:

@@ -61,6 +61,9 @@ _SUFFIX_BYTES: Final = len(TERMINATOR) + REVISION_BYTES
 
 pack_revision = REVISION.pack
 
+_pack_suffix = Struct(">2sq").pack
+"""As a signed number, ``~revision`` has the bytes of ``NEWEST - revision``, and needs no long arithmetic."""
+
 Version: TypeAlias = tuple[int, int, int, int, bytes]
 """One write of a key: revision, create revision, version number (0: it is deleted), lease, value."""
 
@@ -109,6 +112,12 @@ def record_keys(keys: Iterable[bytes], revision: int) -> list[bytes]:
     """Return the history record key of each key's version at ``revision``."""
     suffix = TERMINATOR + pack_revision(NEWEST - revision)
     return [key.replace(b"\x00", b"\x00\xff") + suffix for key in keys]
+
+
+def record_keys_at(keys: list[bytes], revisions: list[int]) -> list[bytes]:
+    """Like `record_keys`, with a revision for each key."""
+    escaped = map(escape, keys) if b"\x00" in b"".join(keys) else keys
+    return [key + _pack_suffix(TERMINATOR, ~revision) for key, revision in zip(escaped, revisions, strict=True)]
 
 
 def key_of(record_key: bytes) -> bytes:

@@ -15,7 +15,7 @@ import msgspec
 from .export import StateRecord, settings_level
 from .features import BASE_KEY_BYTES_MAX, BASE_LEVEL, LEVEL_7, size_requirement, write_feature_level
 from .history_origin import HistoryOrigin, write_origin
-from .layout import HISTORY, NEWEST, pack_revision, prefix_of
+from .layout import HISTORY, record_keys_at
 from .leases import Leases
 from .machine import write_meta
 from .objects.machine import KEYS, NAMES
@@ -25,8 +25,8 @@ from .quotas import Quotas
 from .sessions import Sessions
 from .store import Store
 
-CHUNK_BYTES: Final = 8 << 20
-"""Bytes written per commit."""
+CHUNK_BYTES: Final = 2 << 20
+"""Bytes written per commit. Few, so that LMDB reuses its memory."""
 
 ENDED_TTL_MS: Final = 10_000
 """The TTL of a lease that a key refers to but the backup does not list."""
@@ -34,25 +34,35 @@ ENDED_TTL_MS: Final = 10_000
 _encode = msgspec.msgpack.Encoder().encode
 
 
+class ImpossibleRevisions(ValueError):
+    """The revisions of a key contradict each other or the store's."""
+
+
+def check_revisions(items: Iterable[KeyValue], revision: int) -> None:
+    """Raise `ImpossibleRevisions` unless each item can be a live key as of ``revision``."""
+    for item in items:
+        if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
+            raise ImpossibleRevisions(f"key {item.key!r} has impossible revisions as of revision {revision}")
+
+
 def restore(
     store: Store,
     *,
     revision: int,
-    items: Iterable[KeyValue],
+    pages: Iterable[Sequence[KeyValue]],
     leases: Iterable[tuple[int, int]] = (),
     key_bound_leases: frozenset[int] = frozenset(),
     origin: HistoryOrigin | None = None,
     settings: Sequence[StateRecord] = (),
 ) -> int:
-    """Fill an empty store with ``items``, in ascending key order, as of ``revision``. Return their number.
+    """Fill an empty store with the items of ``pages``, in ascending key order, as of ``revision``. Return their number.
 
     ``leases`` are pairs of ID and TTL in milliseconds. Without an ``origin`` the store continues from ``revision``.
-    Raises `ValueError` for inconsistent revisions.
+    Raises `ImpossibleRevisions`.
     """
     table = Leases(store)
     for lease, ttl_ms in leases:
         table.grant(ttl_ms, lease, key_bound=lease in key_bound_leases)
-    records: list[tuple[bytes, bytes]] = []
     size = count = 0
     level = max(settings_level(settings), LEVEL_7 if key_bound_leases else BASE_LEVEL)
     for setting in settings:
@@ -62,27 +72,29 @@ def restore(
     for record in quotas.records.values():  # each is counted again, also one that was not in force yet
         record.used_bytes, record.cursor = 0, None
     quotas.reindex()
-    for item in items:
-        if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
-            raise ValueError(f"key {item.key!r} has impossible revisions as of revision {revision}")
-        if item.lease and item.lease not in table:
-            # The lease ended while the backup was taken, so let it expire here too.
-            table.grant(ENDED_TTL_MS, item.lease)
-        version = (item.mod_revision, item.create_revision, item.version, item.lease, item.value)
-        records.append((prefix_of(item.key) + pack_revision(NEWEST - item.mod_revision), _encode([version])))
-        if item.lease:
+    for page in filter(None, pages):
+        check_revisions(page, revision)
+        keys = [item.key for item in page]
+        versions = [
+            _encode(((item.mod_revision, item.create_revision, item.version, item.lease, item.value),)) for item in page
+        ]
+        record_keys = record_keys_at(keys, [item.mod_revision for item in page])
+        store.put_many(HISTORY, list(zip(record_keys, versions, strict=True)), append=True)
+        for item in [item for item in page if item.lease]:
+            if item.lease not in table:
+                # The lease ended while the backup was taken, so let it expire here too.
+                table.grant(ENDED_TTL_MS, item.lease)
             table.move(item.key, 0, item.lease)
-        if (needed := size_requirement(len(item.key), len(item.value))) is not None:
+        for item in page if quotas.records else ():
+            quotas.charge(item.key, len(item.key) + len(item.value))
+        value_sizes = [len(item.value) for item in page]
+        if (needed := size_requirement(max(map(len, keys)), max(value_sizes))) is not None:
             level = max(level, needed.level)
-        size += len(item.key) + len(item.value)
-        quotas.charge(item.key, len(item.key) + len(item.value))
-        count += 1
+        count += len(page)
+        size += sum(map(len, keys)) + sum(value_sizes)
         if size >= CHUNK_BYTES:
-            store.put_many(HISTORY, records, append=True)
             store.commit()
-            records, size = [], 0
-    if records:
-        store.put_many(HISTORY, records, append=True)
+            size = 0
     if origin is not None:
         table.skip_ids(origin.session)
         sessions = Sessions(store)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from heapq import merge
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from operator import attrgetter
 from pathlib import Path
 
 from replica.consensus.interface import ProtocolSpec, Put, bounded_key, object_of
@@ -12,38 +14,56 @@ from replica.kv import quotas
 from replica.kv.history_origin import extra_id_gap, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import AtomicRegisters, PlainRegisters
-from replica.kv.restore import restore, restore_objects
+from replica.kv.operations import KeyValue
+from replica.kv.restore import ImpossibleRevisions, check_revisions, restore, restore_objects
 from replica.kv.store import Store
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
-from replica.storage.snapshots.backup import BackupError, BackupReader
+from replica.storage.snapshots.backup import BackupError, BackupFooter, BackupReader
 
 
-class VerifiedBackup:
-    """A backup file that was read to its end."""
+class BackupFile:
+    """A backup file, and the facts that a restore needs before it writes."""
 
     def __init__(self, path: Path) -> None:
-        """Raises `BackupError`."""
+        """Read the header or, without a total order, the whole file. Raises `BackupError`."""
         self.path = path
         self.hashed_keys = 0
         """The number of keys of which only a digest is known."""
+        self._footer: BackupFooter | None = None
         with BackupReader(path) as reader:
-            self.header = header = reader.header
-            self.revision = header.revision
-            """The store's revision or, without a total order, the highest of any key."""
-            for item in reader.items():
-                if header.per_key:
-                    self.revision = max(self.revision, item.mod_revision)
-                    self.hashed_keys += header.is_hashed(item.key)
-                if not 0 < item.create_revision <= item.mod_revision <= self.revision or item.version < 1:
-                    raise reader.damage(f"key {item.key!r} has impossible revisions")
-            self.footer = reader.footer
+            self.header = reader.header
+        self.revision = self.header.revision
+        """The store's revision or, without a total order, the highest of any key."""
+        if self.header.per_key:
+            self.verify()
+
+    def verify(self) -> BackupFooter:
+        """Read the file to its end, unless that has been done. Raises `BackupError`."""
+        if self._footer is None:
+            with _reading(self.path) as reader:
+                for page in reader.pages():
+                    for item in page if self.header.per_key else ():
+                        self.revision = max(self.revision, item.mod_revision)
+                        self.hashed_keys += self.header.is_hashed(item.key)
+                    check_revisions(page, self.revision)
+                self._footer = reader.footer
+        return self._footer
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[BackupReader]:
+    with BackupReader(path) as reader:
+        try:
+            yield reader
+        except ImpossibleRevisions as error:
+            raise reader.damage(str(error)) from None
 
 
 class Seed:
     """The contents of a backup, for one replica of the new ``cluster``."""
 
     def __init__(
-        self, backup: VerifiedBackup, cluster: str, spec: ProtocolSpec, revision_gap: int, *, propose_gap: bool = False
+        self, backup: BackupFile, cluster: str, spec: ProtocolSpec, revision_gap: int, *, propose_gap: bool = False
     ) -> None:
         """Raises `BackupError` if the protocol cannot hold everything in the backup.
 
@@ -73,6 +93,8 @@ class Seed:
             self._origin = origin_after(backup.revision, revision_gap, cluster, extra_ids)
         except ValueError as error:
             raise BackupError(str(error)) from None
+        if not capabilities.total_order:
+            backup.verify()  # only `restore` checks the revisions itself
         self._backup = backup
         self._spec = spec
         self._proposal = ForcedRecovery(cluster, revision_gap) if propose_gap and capabilities.total_order else None
@@ -80,15 +102,15 @@ class Seed:
         self.has_quotas = any(key == quotas.KEY for _, key, _ in header.records)
 
     def fill(self, store: Store) -> None:
-        """Write the keys into an empty state. Requires `has_state`."""
-        with BackupReader(self._backup.path) as reader:
+        """Write the keys into an empty state. Requires `has_state`. Raises `BackupError` if the file is damaged."""
+        with _reading(self._backup.path) as reader:
             if not self._spec.capabilities.total_order:
                 restore_objects(LongKeyStore(store), reader.items(), object_of)
                 return
             restore(
                 LongKeyStore(store),
                 revision=self._backup.revision,
-                items=merge(reader.header.system_keys, reader.items(), key=lambda item: item.key),
+                pages=_merge_into_pages(reader.header.system_keys, reader.pages()),
                 leases=reader.header.leases,
                 key_bound_leases=frozenset(reader.header.key_bound_leases),
                 settings=reader.header.records,
@@ -105,3 +127,13 @@ class Seed:
                 for item in reader.items():
                     key = item.key if self._backup.header.is_hashed(item.key) else bounded_key(item.key)
                     yield Put(codec.table, key, codec.initial(registers.record_of(item)))
+
+
+def _merge_into_pages(items: Sequence[KeyValue], pages: Iterable[list[KeyValue]]) -> Iterator[Sequence[KeyValue]]:
+    """Add a few ascending items to ascending pages."""
+    key_of = attrgetter("key")
+    for page in filter(None, pages):
+        due = bisect_left(items, page[-1].key, key=key_of)
+        yield sorted([*items[:due], *page], key=key_of) if due else page
+        items = items[due:]
+    yield items

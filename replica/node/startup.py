@@ -36,7 +36,7 @@ from replica.storage.upgrade import advertised_level, lock_out_below
 from .config import NodeConfig
 from .config.memory import TIGHT_WAL_BYTES, is_tight
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
-from .seeding import Seed, VerifiedBackup
+from .seeding import BackupFile, Seed
 
 __all__ = [
     "format_seeded",
@@ -63,12 +63,13 @@ PROTOCOL_REMEDY: Final = "change it in the running cluster (`synod protocol swit
 
 
 def format_data_directory(
-    config: NodeConfig, *, backup: Path | None = None, revision_gap: int = REVISION_GAP
+    config: NodeConfig, *, backup: Path | None = None, revision_gap: int = REVISION_GAP, verify_first: bool = True
 ) -> Identity:
     """Format the data directory and return its identity. Raises `NodeFailure`.
 
     With a ``backup``, the new cluster starts with the backup's contents, ``revision_gap`` revisions later
-    (`replica.kv.history_origin`). All replicas must be given the same backup and gap.
+    (`replica.kv.history_origin`). All replicas must be given the same backup and gap. Without ``verify_first``,
+    the backup is verified only while it is written, and the caller must remove what a damaged one leaves.
     """
     path = Path(config.data)
     if backup is None:
@@ -78,7 +79,10 @@ def format_data_directory(
     if not config.bootstrap:
         raise BadDataDirectory("restore: a joining replica receives its state from the cluster")
     try:
-        seed = Seed(VerifiedBackup(backup), config.cluster, find_protocol(config.protocol.name), revision_gap)
+        file = BackupFile(backup)
+        if verify_first:
+            file.verify()
+        seed = Seed(file, config.cluster, find_protocol(config.protocol.name), revision_gap)
     except BackupError as error:
         raise BadDataDirectory(f"restore: {error}") from error
     with format_errors(path), creating(path, "synod restore"):
@@ -105,6 +109,8 @@ def format_errors(path: Path) -> Iterator[None]:
     """Convert the errors of formatting ``path`` to `NodeFailure`."""
     try:
         yield
+    except BackupError as error:
+        raise BadDataDirectory(f"restore: {error}") from error
     except StorageError as error:
         raise to_node_failure(error) from error
     except OSError as error:

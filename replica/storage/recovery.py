@@ -104,17 +104,15 @@ def _write_initial_snapshot(
     """Write a snapshot of what ``fill`` puts into an empty store, and return its manifest."""
     draft = directory.state / "draft"
     make_directory(draft)
-    store = LmdbStore(draft)
-    try:
+    with contextlib.closing(LmdbStore(draft)) as store:
         fill(store)
         store.commit()
-        snapshots = SnapshotStore(directory.snapshots, directory.identity.cluster)
-        task = snapshots.begin_layered(StackView([store.view()]), (), manifest)
-        task.write()
-    finally:
-        store.close()
+        items = sum(map(store.count, store.tables()))
+        store.sync()
+    snapshots = SnapshotStore(directory.snapshots, directory.identity.cluster)
+    written = snapshots.adopt_environment(draft / "data.mdb", items, manifest)
     remove_tree(draft)
-    return task.manifest
+    return written
 
 
 class Installation(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
@@ -170,7 +170,8 @@ def _format_replicas(cluster: Cluster, items: Iterable[KeyValue], revision: int)
     """Replace the data of all replicas. The cluster keeps its identity, and so the store keeps its files."""
 
     def fill(store: Store) -> None:
-        count = restore(LongKeyStore(store), revision=revision, items=items)
+        left = iter(items)
+        count = restore(LongKeyStore(store), revision=revision, pages=iter(lambda: list(islice(left, 256)), []))
         log(f"wrote {count:,} keys; indexing them")
         machine = StateMachine(LongKeyStore(store))
         for step, _ in enumerate(machine.history.index.build()):

@@ -18,7 +18,7 @@ from replica.kv.export import (
     StateRecord,
     changed_entries,
     object_entries,
-    ordered_entries,
+    pages_at,
     setting_records,
     settings_level,
     system_keys,
@@ -55,7 +55,7 @@ def export_state(cluster: str, spec: ProtocolSpec, reader: Reader) -> tuple[Back
     if not spec.capabilities.total_order:
         return _export_objects(header, reader)
     machine = StateMachine(cast("Store", reader))  # loading writes nothing
-    return _complete_header(header, machine), paginate(ordered_entries(machine))
+    return _complete_header(header, machine), _ordered_pages(machine, PAGE_KEYS_MAX)
 
 
 def object_chunks(reader: Reader, _pause: Callable[[], None], *, header: BackupHeader) -> Chunks:
@@ -71,7 +71,7 @@ def ordered_chunks(
     header = _complete_header(header, machine)
     changes = None if base is None else changed_entries(machine, base, pause)
     if changes is None:
-        return encode_chunks(header, paginate(ordered_entries(machine), SCANNED_PAGE_KEYS_MAX), source=source)
+        return encode_chunks(header, _ordered_pages(machine, SCANNED_PAGE_KEYS_MAX), source=source)
     return encode_chunks(header, paginate(changes, SCANNED_PAGE_KEYS_MAX), source=source, incremental=True)
 
 
@@ -83,6 +83,15 @@ def encode_chunks(header: BackupHeader, pages: Pages, *, source: str = "", incre
             yield {"header": encoded[start : start + FRAME_BYTES], "source": source, "incremental": incremental}
         for page in pages:
             yield {"entries": msgspec.msgpack.encode(page)}
+
+
+def _ordered_pages(machine: StateMachine, keys_max: int) -> Pages:
+    for items in filter(None, pages_at(machine.store, machine.revision, keys_max)):
+        entries: list[Entry] = [(item, ()) for item in items]
+        if sum([len(item.key) + len(item.value) for item in items]) <= FRAME_BYTES:
+            yield entries
+        else:
+            yield from paginate(entries, keys_max)
 
 
 def _export_objects(header: BackupHeader, reader: Reader) -> tuple[BackupHeader, Pages]:

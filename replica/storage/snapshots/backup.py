@@ -283,7 +283,7 @@ class BackupReader(FrameReader):
                     raise self.damage("its keys do not ascend")
                 before = item.key
             keys += len(page)
-            digest.update(memoryview(_encode(page))[len(array_header(len(page))) :])
+            digest.update(memoryview(payload)[len(array_header(len(page))) :])
             yield page
 
     def verify(self) -> BackupFooter:

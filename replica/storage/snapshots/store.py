@@ -29,6 +29,7 @@ from replica.storage.state.layers import (
     READABLE,
     Layers,
     LayerTooLarge,
+    checksum_of,
     count_tombstones,
     layers_to_merge,
     merge_parts,
@@ -244,6 +245,19 @@ class SnapshotStore:
     def begin_layered(self, fresh: StackView, below: Sequence[Layer], manifest: SnapshotManifest) -> SnapshotTask:
         """Return a task that writes ``fresh`` on top of the layers ``below`` as a layered snapshot."""
         return LayeredTask(self, fresh, below, msgspec.structs.replace(manifest, snapshot=self.new_name(manifest)))
+
+    def adopt_environment(self, file: Path, items: int, manifest: SnapshotManifest) -> SnapshotManifest:
+        """Move a closed and synced state with ``items`` records here, as a snapshot of one layer. Return its manifest.
+
+        Only for a state whose keys were appended in order: its pages are full, so rewriting it would free nothing.
+        Raises `OSError`.
+        """
+        manifest = msgspec.structs.replace(manifest, snapshot=self.new_name(manifest))
+        layer = Layer(new_layer_name(), *checksum_of(file), items)
+        self.publish_layer(file, layer)
+        write_layered_snapshot(self.staging / manifest.snapshot, self.cluster, manifest, (layer,))
+        self.publish(self.staging / manifest.snapshot, manifest.snapshot)
+        return manifest
 
     def header(self, name: str) -> SnapshotHeader:
         """Read a snapshot's header. Raises `CorruptSnapshot`, `StorageError`."""

@@ -11,7 +11,7 @@ from earlier releases lack it and are read unverified.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from struct import Struct
 from typing import Final, TypeAlias
@@ -60,6 +60,7 @@ def first_corrupt(items: Sequence[Item]) -> bytes | None:
     return next((key for key, stored in items if not is_intact(key, stored)), None)
 
 
-def strip_checksums(items: Sequence[Item]) -> Iterator[Item]:
+def strip_checksums(items: Sequence[Item]) -> list[Item]:
     """Remove the checksums from verified items."""
-    return ((key, stored[:-CHECKSUM_BYTES]) for key, stored in items)
+    without = slice(-CHECKSUM_BYTES)
+    return [(key, stored[without]) for key, stored in items]

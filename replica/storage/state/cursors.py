@@ -54,13 +54,18 @@ def verify_record(table: str, key: bytes, stored: bytes) -> bytes:
     return stored[:-CHECKSUM_BYTES]
 
 
+def verify_chunk(table: str, items: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """Verify and strip the items' checksums. Raises `CorruptState`."""
+    if (key := first_corrupt(items)) is not None:
+        raise checksum_error(table, key)
+    return strip_checksums(items)
+
+
 def verify_records(table: str, items: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """Verify and strip the items' checksums, a chunk at a time. Raises `CorruptState`."""
     count = AT_ONCE_MIN
     while chunk := take_chunk(items, count):
-        if (key := first_corrupt(chunk)) is not None:
-            raise checksum_error(table, key)
-        yield from strip_checksums(chunk)
+        yield from verify_chunk(table, chunk)
         count = min(4 * count, AT_ONCE_MAX)
 
 

@@ -12,7 +12,8 @@ With no parts below it, the top is read directly.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -114,22 +115,26 @@ class _Cursors:
 class _Stream:
     """One part's items or tombstones in a range, in order."""
 
-    __slots__ = ("ended", "is_tombstones", "items", "source")
+    __slots__ = ("_source", "_verify", "ended", "is_tombstones", "items")
 
-    def __init__(self, source: Iterator[Item], *, is_tombstones: bool) -> None:
-        self.source = source
+    def __init__(
+        self, source: Iterator[Item], verify: Callable[[list[Item]], list[Item]] | None, *, is_tombstones: bool
+    ) -> None:
+        self._source = source
+        self._verify = verify
         self.is_tombstones = is_tombstones
         self.items: list[Item] = []
         self.ended = False
 
     def fill(self, count: int) -> None:
-        self.items = take_chunk(self.source, count)
-        self.ended = not self.items
+        items = take_chunk(self._source, count)
+        self.items = items if self._verify is None else self._verify(items)
+        self.ended = not items
 
-    def take(self, bound: bytes | None, *, reverse: bool) -> list[Item]:
-        """Take the buffered items up to and including ``bound``, or all of them."""
+    def take(self, bound: bytes, *, reverse: bool) -> list[Item]:
+        """Take the buffered items up to and including ``bound``."""
         items = self.items
-        if bound is None or items[-1][0] == bound or (items[-1][0] > bound) == reverse:
+        if items[-1][0] == bound or (items[-1][0] > bound) == reverse:
             self.items = []
             return items
         low, high = 0, len(items)
@@ -161,11 +166,10 @@ def _merge_chunks(
     """Yield the live items and the tombstones of each chunk. One of the two may be empty."""
     streams: list[_Stream] = []  # newest part first, and a part's items before its tombstones
     for part in parts:
-        scan = part.scan_raw if stored else part.scan
-        streams.append(_Stream(scan(table, first, last, reverse=reverse), is_tombstones=False))
-        if table in part.tombstoned_tables:
+        for name in (table, TOMBSTONE_PREFIX + table) if table in part.tombstoned_tables else (table,):
+            verify = None if stored and name == table else partial(part.verify_items, name)
             streams.append(
-                _Stream(part.scan(TOMBSTONE_PREFIX + table, first, last, reverse=reverse), is_tombstones=True)
+                _Stream(part.scan_raw(name, first, last, reverse=reverse), verify, is_tombstones=name != table)
             )
     size = ITEMS_AT_ONCE_MIN
     while True:
@@ -173,31 +177,28 @@ def _merge_chunks(
             if not (stream.items or stream.ended):
                 stream.fill(size)
         streams = [stream for stream in streams if stream.items]
-        if len(streams) <= 1:
-            break
-        bound: bytes | None = None
-        for stream in streams:
-            if not stream.ended:
-                key = stream.items[-1][0]
-                if bound is None or (key > bound if reverse else key < bound):
-                    bound = key
-        found: dict[bytes, bytes] = {}
-        tombstones: list[bytes] = []
-        for stream in reversed(streams):
-            taken = stream.take(bound, reverse=reverse)
-            if stream.is_tombstones:
-                tombstones += map(_key_of, taken)
-                for key, _ in taken:
-                    found.pop(key, None)
-            else:
-                found.update(taken)
-        yield sorted(found.items(), key=_key_of, reverse=reverse), tombstones
+        if not streams or (len(streams) == 1 and streams[0].is_tombstones):
+            return
+        bound = (max if reverse else min)([stream.items[-1][0] for stream in streams])
+        taken = [(stream, items) for stream in reversed(streams) if (items := stream.take(bound, reverse=reverse))]
+        yield _merge(taken, reverse=reverse)
         size = min(2 * size, ITEMS_AT_ONCE_MAX)
-    if streams and not streams[0].is_tombstones:
-        yield streams[0].items, []
-        while items := take_chunk(streams[0].source, size):
-            yield items, []
-            size = min(2 * size, ITEMS_AT_ONCE_MAX)
+
+
+def _merge(taken: list[tuple[_Stream, list[Item]]], *, reverse: bool) -> tuple[list[Item], list[bytes]]:
+    """Return the live items and the tombstones among what was taken from the streams, oldest first."""
+    if len(taken) == 1 and not taken[0][0].is_tombstones:  # keys that were written together are often neighbours
+        return taken[0][1], []
+    found: dict[bytes, bytes] = {}
+    tombstones: list[bytes] = []
+    for stream, items in taken:
+        if stream.is_tombstones:
+            tombstones += map(_key_of, items)
+            for key, _ in items:
+                found.pop(key, None)
+        else:
+            found.update(items)
+    return sorted(found.items(), key=_key_of, reverse=reverse), tombstones
 
 
 def _read_short_range(parts: Sequence[LmdbReader], table: str, first: bytes, last: bytes) -> dict[bytes, bytes] | None:

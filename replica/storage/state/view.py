@@ -21,6 +21,7 @@ from .cursors import (
     scan_items,
     seek_in_sources,
     tables_with_tombstones,
+    verify_chunk,
     verify_record,
     verify_records,
 )
@@ -80,6 +81,10 @@ class LmdbReader(ABC):
         if crc32(key + stored):  # `is_intact`, inlined because this runs for every put
             raise checksum_error(table, key)
         return key, stored[:-CHECKSUM_BYTES]
+
+    def verify_items(self, table: str, items: list[Item]) -> list[Item]:
+        """Like `verify_item` for several, but faster."""
+        return verify_chunk(table, items) if self.checksummed else items
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """Return the last item before ``key``; an empty key means the last of the table."""

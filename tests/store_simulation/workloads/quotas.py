@@ -8,10 +8,10 @@ from replica.kv import operations as kv
 from replica.kv import quota_operations, quotas
 from replica.kv.auth.records import PROTECTED_PREFIX
 from replica.kv.execution import Execution
-from replica.kv.export import ordered_entries
 from replica.kv.layout import META
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
+from replica.kv.operations import SYSTEM_PREFIX
 from replica.kv.restore import restore
 from replica.rpc import RpcError, Status
 from tests.store_simulation.accounts import ROOT
@@ -131,10 +131,10 @@ class Quotas(Workload):
         self._verify_history()
         await self.cluster.converge()
         for node in self.cluster.members:
-            items = [item for item, _ in ordered_entries(node.state)]
+            items = [item for item in node.state.history.stored_items() if not item.key.startswith(SYSTEM_PREFIX)]
             self._verify_counts(node, node.state, items)
         settings = [(META, quotas.KEY, data)] if (data := node.state.history.quotas.canonical()) else []
-        restore(restored := MemoryStore(), revision=node.state.revision, items=items, settings=settings)
+        restore(restored := MemoryStore(), revision=node.state.revision, pages=[items], settings=settings)
         self._verify_counts("a restore", StateMachine(restored), items)
 
     def _verify_counts(self, where, machine, items):

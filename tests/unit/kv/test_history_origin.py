@@ -113,7 +113,7 @@ def test_a_later_restore_of_a_backup_starts_above_all_revisions_of_the_first():
 def test_a_restored_store_starts_at_the_given_origin():
     store = MemoryStore()
     item = KeyValue(b"a", b"1", 3, 5, 2)
-    restore(store, revision=9, items=[item], leases=[(4, 1000)], origin=origin_after(9, 20, "new"))
+    restore(store, revision=9, pages=[[item]], leases=[(4, 1000)], origin=origin_after(9, 20, "new"))
     replica = Replica(store)
     assert replica.machine.revision == 29
     assert replica.one(Get(b"a")).item == item

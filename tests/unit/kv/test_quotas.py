@@ -7,7 +7,7 @@ import pytest
 from replica.kv import operations as kv
 from replica.kv import quota_operations, quotas
 from replica.kv.auth.records import PROTECTED_PREFIX
-from replica.kv.export import ordered_entries, setting_records
+from replica.kv.export import setting_records
 from replica.kv.features import LEVEL_9, LEVEL_10, unmet_requirement
 from replica.kv.fingerprints import fingerprint_of
 from replica.kv.memory import MemoryStore
@@ -39,14 +39,18 @@ def recount(sizes, prefix):
     return sum(size for key, size in sizes.items() if key.startswith((prefix, PROTECTED_PREFIX + prefix)))
 
 
+def items_in(replica):
+    return [item for item in replica.machine.history.stored_items() if not item.key.startswith(kv.SYSTEM_PREFIX)]
+
+
 def sizes_in(replica):
-    return {item.key: len(item.key) + len(item.value) for item, _ in ordered_entries(replica.machine)}
+    return {item.key: len(item.key) + len(item.value) for item in items_in(replica)}
 
 
 def restored_from(replica):
     replica.machine.commit()
-    items, store = [item for item, _ in ordered_entries(replica.machine)], MemoryStore()
-    restore(store, revision=replica.machine.revision, items=items, settings=setting_records(replica.machine.store))
+    items, store = items_in(replica), MemoryStore()
+    restore(store, revision=replica.machine.revision, pages=[items], settings=setting_records(replica.machine.store))
     return Replica(store)
 
 

@@ -197,7 +197,7 @@ def test_digests_fingerprints_and_restores_cover_the_auth_state():
     assert first.machine.digest() != second.machine.digest()
     assert fingerprint_of(first.machine.store) != fingerprint_of(second.machine.store)
     records = first.machine.store.scan(META, PREFIX, kv.prefix_end(PREFIX))
-    restore(restored, revision=0, items=(), settings=[(META, *record) for record in records])
+    restore(restored, revision=0, pages=(), settings=[(META, *record) for record in records])
     assert read_auth(restored) == read_auth(first.machine.store)
     assert codes(Replica(restored).do(PUT, kv.OnBehalf(ADA, PUT))) == [UNKNOWN, "ok"]
 
