@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import sys
 from functools import lru_cache
-from importlib import metadata
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from importlib import metadata
 
 PROTOCOL_GROUP: Final = "synod.protocols"
 """The entry-point group of consensus protocols."""
@@ -24,6 +26,8 @@ def entry_points(*, group: str) -> metadata.EntryPoints:
 
 @lru_cache(maxsize=16)
 def _scan(group: str, _path_version: object) -> metadata.EntryPoints:
+    from importlib import metadata  # slow to import, and most commands look nothing up
+
     return metadata.entry_points(group=group)
 
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-import grpc
 import msgspec
 
-from replica.wire.v1 import admin_pb2, admin_pb2_grpc
+from replica.wire.v1 import admin_pb2
+
+if TYPE_CHECKING:  # grpcio is slow to import, and commands that work offline never call it
+    import grpc
+
+    from replica.wire.v1 import admin_pb2_grpc
 
 R = TypeVar("R")
 
@@ -52,20 +56,18 @@ class AdminError(Exception):
 
 
 def _channel(address: str, access: Access) -> grpc.Channel:
+    import grpc
+
     options = [("grpc.enable_http_proxy", 0)]
-    if access.authority:
-        return grpc.secure_channel(address, _credentials(access), options=options)
-    return grpc.insecure_channel(address, options=options)
-
-
-def _credentials(access: Access) -> grpc.ChannelCredentials:
-    def read(path: str) -> bytes | None:
-        return Path(path).read_bytes() if path else None
-
+    if not access.authority:
+        return grpc.insecure_channel(address, options=options)
     try:
-        return grpc.ssl_channel_credentials(read(access.authority), read(access.key), read(access.certificate))
+        files = [
+            Path(path).read_bytes() if path else None for path in (access.authority, access.key, access.certificate)
+        ]
     except OSError as error:
         raise AdminError(f"cannot read a certificate: {error}") from None
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options=options)
 
 
 _NO_METHOD: Final = ("Method not found", "there is no method")
@@ -79,6 +81,10 @@ def _call(
     timeout_s: float,
     access: Access,
 ) -> R:
+    import grpc
+
+    from replica.wire.v1 import admin_pb2_grpc
+
     metadata = (("authorization", f"Bearer {access.token}"),) if access.token else ()
     with _channel(address, access) as channel:
         try:

@@ -6,10 +6,10 @@ is named ``replica-N``; etcd assigns its own member ids, which are found by peer
 
 from __future__ import annotations
 
-import http.client
 import json
 from collections.abc import Mapping
 from contextlib import closing
+from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
@@ -96,12 +96,14 @@ def call(
         reply = msgspec.json.decode(body, type=dict[str, Any])
     except msgspec.DecodeError:
         raise AdminError(f"{address}: the response is not etcd's (HTTP status {code})") from None
-    if code != http.HTTPStatus.OK:
+    if code != HTTPStatus.OK:
         raise AdminError(f"{address}: {reply.get('message', f'HTTP status {code}')}")
     return reply
 
 
 def _request(address: str, verb: str, path: str, body: str | None, timeout_s: float) -> tuple[int, bytes]:
+    import http.client  # slow to import, and only benchmarks run etcd
+
     try:
         with closing(http.client.HTTPConnection(address, timeout=timeout_s)) as connection:
             connection.request(verb, path, body)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 import msgspec
@@ -19,12 +19,12 @@ from deploy.administration.members import ChangeRejected, Members
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
 from replica.access.passwords import environment_token
-from replica.client.errors import InvalidArgument
-from replica.client.options import OptionFields
-from replica.client.store_choice import ENDPOINTS_VARIABLE, find_choice, select_url, with_choice
 from replica.files.unfinished import is_unfinished
 from replica.text.output import printable
 from synod.cli.arguments import combine_options, reject_options
+
+if TYPE_CHECKING:  # the client is imported where it is used, because a restore needs none
+    from replica.client.options import OptionFields
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -150,6 +150,9 @@ def target_options(function: F) -> F:
         token: str,
         **rest: Any,
     ) -> Any:
+        from replica.client.errors import InvalidArgument
+        from replica.client.store_choice import with_choice
+
         if folder is not None and endpoints:
             raise click.UsageError("--folder and --endpoints name two clusters: give one of them")
         named = folder is not None or bool(endpoints)
@@ -192,6 +195,8 @@ def _default_target() -> tuple[Path | None, str]:
 
     Only with its directory can a command start and stop a cluster's replicas, so that is preferred to its endpoints.
     """
+    from replica.client.store_choice import ENDPOINTS_VARIABLE, find_choice, select_url
+
     url, directory = select_url(""), default_directory()
     choice, has_directory = find_choice(url), Cluster.exists(directory)
     if not url or (choice and has_directory and os.environ.get("SYNOD_CLUSTER")):  # a variable overrides the choice
@@ -221,6 +226,7 @@ def _require_cluster(target: ClusterTarget, cluster: str) -> None:
 
 
 def _addresses(text: str) -> tuple[str, ...]:
+    from replica.client.errors import InvalidArgument
     from replica.client.transport.addresses import Addresses
     from replica.client.transport.grpc import parse_endpoints
 

@@ -9,9 +9,9 @@ from typing import Any
 import tomli_w
 
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
-from replica.client.transport.tls import is_loopback
 from replica.node.config import variable_of
 from replica.node.config.exposure import ALLOW_PLAIN_TEXT
+from replica.text.addresses import is_loopback
 
 
 def environment(layout: ClusterLayout, replica: ReplicaLayout) -> dict[str, str]:

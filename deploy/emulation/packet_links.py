@@ -12,13 +12,15 @@ import socket
 from collections import Counter
 from collections.abc import Mapping
 from itertools import count, permutations
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from deploy.emulation.netem import queue_packets
 from deploy.emulation.topology import OneWayLink, Topology
-from replica.transport.faults import NO_FAULT, LinkFault, Randomness, Shaper
+
+if TYPE_CHECKING:
+    from replica.transport.faults import Randomness, Shaper
 
 ETHERNET_HEADER_BYTES: Final = 14
 """netem counts this header against a link's rate, but a TUN device does not deliver it."""
@@ -117,6 +119,8 @@ class PacketLinks:
 
     def configure(self, table: LinkTable) -> None:
         """Add or change links. Packets in flight and counters are kept."""
+        from replica.transport.faults import NO_FAULT, LinkFault, Shaper  # only the relay needs the whole transport
+
         for source, destination in permutations(table.regions, 2):
             declared = table.links[table.regions[source]][table.regions[destination]]
             counters = self.counters.links.setdefault(source, {}).setdefault(destination, LinkCounters())

@@ -12,7 +12,6 @@ from deploy.administration import admin, etcd
 from deploy.configuration.layout import ReplicaLayout
 from deploy.drivers import Driver, EngineUnreachable
 from deploy.local_cluster.directory import ClusterDirectory, ClusterError, cluster_errors
-from replica.client.status import warnings_of
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
@@ -182,6 +181,8 @@ class Supervisor:
         return found
 
     def _query_synod(self, found: ReplicaStatus, alarms: dict[int, str]) -> None:
+        from replica.client.status import warnings_of  # a restore, which starts nothing, needs no client
+
         reply = admin.status(found.client, timeout_s=STATUS_TIMEOUT_S, access=self._directory.access)
         if (reply.cluster, reply.replica) != (self._directory.layout.cluster, found.replica):
             raise admin.AdminError(f"{found.client} is answered by replica {reply.replica} of cluster {reply.cluster}")

@@ -21,6 +21,8 @@ from replica.system.platforms import home
 
 ENDPOINTS_VARIABLE: Final = "SYNOD_ENDPOINTS"
 
+LOCAL_URL: Final = "local:"
+
 SCHEME: Final = "synod://"
 """Begins the URL of a choice. A plain list of the same addresses, which a caller has named, is bound to no cluster."""
 
@@ -65,6 +67,11 @@ class StoreChoice(msgspec.Struct, frozen=True, kw_only=True):
         error = InvalidArgument(f"{self.description} {problem}")
         error.advice = _REMEDY
         raise error
+
+
+def local_store(url: str = LOCAL_URL) -> Path:
+    """Return the directory of ``local:DIRECTORY``; for ``local:`` alone, ``store`` in the home directory."""
+    return Path(os.path.abspath(os.path.expanduser(url.partition(":")[2] or home() / "store")))
 
 
 def choice_path() -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from ipaddress import ip_address
 from typing import Final
 
 PORT_MAX: Final = 65_535
@@ -44,6 +45,17 @@ def host_of(address: str) -> str:
         return split_address(address, default_port=0)[0].lower()
     except ValueError:
         return ""
+
+
+def is_loopback(endpoint: str) -> bool:
+    """Return True if ``host:port`` is a loopback address."""
+    host = host_of(endpoint)
+    if host == "localhost":
+        return True
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return False
 
 
 def lacks_brackets(address: str) -> bool:

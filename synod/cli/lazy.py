@@ -5,14 +5,17 @@ names imports nothing, and help imports only the commands whose summary was not 
 imported, for example because an extra is missing, is still listed and does not affect the others.
 """
 
+from __future__ import annotations
+
+import atexit
+import gc
 import io
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
-from importlib.metadata import EntryPoint
-from typing import Any, Final, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 import click
 
@@ -22,8 +25,14 @@ from replica.text.output import printable, printable_message
 from synod.cli.empty_values import refuse_empty_values
 from synod.cli.summaries import SummaryGroup
 
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
+
 DEBUG_VARIABLE = "SYNOD_DEBUG"
 """Set to 1, it lets an unexpected exception through with its traceback."""
+
+FIRST_COLLECTION_THRESHOLD: Final = 250_000
+"""Net allocations before the first garbage collection: more than any command's imports make."""
 
 _OFF: Final = frozenset({"", "0", "false", "no", "off"})
 
@@ -96,8 +105,8 @@ class LazyGroup(SummaryGroup):
                 return super().resolve_command(ctx, args)
             except CommandUnavailableError:
                 return None, None, args[1:]
-        names = self.list_commands(ctx)
-        if args and args[0] not in names and not args[0].startswith("-"):
+        is_core = not args or args[0] in self._core  # listing the others reads a file of every installed package
+        if not is_core and args[0] not in (names := self.list_commands(ctx)) and not args[0].startswith("-"):
             ctx.fail(f"no such command {args[0]!r}; there are: {', '.join(names)}")
         name, command, words = super().resolve_command(ctx, args)
         if name is not None and command is not None:
@@ -140,6 +149,8 @@ class LazyGroup(SummaryGroup):
         Usage errors exit with 2. With `standalone_mode=False` exceptions pass through, as click has it.
         """
         run = cast("Callable[..., Any]", super().main)
+        if not (args or kwargs):  # this process is the program
+            _defer_garbage_collection()
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
                 # Escape characters that the terminal's encoding lacks, instead of failing.
@@ -166,6 +177,20 @@ def _escaping_errors() -> Iterator[None]:
     except click.ClickException as error:
         vars(error)["message"] = printable_message(error.message)
         raise
+
+
+def _defer_garbage_collection() -> None:
+    """Run no collection during the imports, which leave little garbage, or at exit, which frees everything anyway."""
+    usual = gc.get_threshold()
+
+    def resume(_phase: str, _details: object) -> None:
+        gc.callbacks.remove(resume)
+        if gc.get_threshold()[0] == FIRST_COLLECTION_THRESHOLD:
+            gc.set_threshold(*usual)
+
+    gc.set_threshold(FIRST_COLLECTION_THRESHOLD)
+    gc.callbacks.append(resume)
+    atexit.register(gc.freeze)
 
 
 def _debugging() -> bool:

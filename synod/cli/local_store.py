@@ -26,8 +26,7 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False) -> d
     if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return connection
     from replica.client import Unavailable
-    from replica.client.store_choice import find_choice
-    from synod.metadata.tracking.settings import LOCAL_URL, local_store
+    from replica.client.store_choice import LOCAL_URL, find_choice, local_store
 
     exists = local_store().is_dir()
     if (choice := find_choice(connection["endpoints"])) is not None:
@@ -49,7 +48,7 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False) -> d
 def require_local_store(url: str) -> None:
     """Fail if ``url`` names a local store that does not exist, which connecting would create."""
     if url.startswith("local:"):
-        from synod.metadata.tracking.settings import local_store
+        from replica.client.store_choice import local_store
 
         if not (local_store(url) / "data").is_dir():
             raise click.ClickException(f"there is no local store in {local_store(url)}")

@@ -21,6 +21,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from importlib import import_module
 from typing import Any
 
 import click
@@ -84,10 +85,21 @@ def serve(check_config: bool, **flags: Any) -> None:
     if config.log.format == "json":
         # gRPC's own log lines would corrupt the JSON log; its errors reach us anyway.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    _import_structlog_without_rich()
     from replica.gateways import make_gateway
     from replica.node.process.main import run
 
     sys.exit(run(config, lambda: read_config(flags), make_gateway))
+
+
+def _import_structlog_without_rich() -> None:
+    """Save a tenth of a replica's start. structlog imports rich if it is installed, for a format that we never use."""
+    if "rich" not in sys.modules:
+        sys.modules["rich"] = None  # type: ignore[assignment]  # makes its import fail
+        try:
+            import_module("structlog")
+        finally:
+            del sys.modules["rich"]
 
 
 @click.command(name="format")

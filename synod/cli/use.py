@@ -56,7 +56,7 @@ def _identify(endpoints: str, timeout_s: float, token: str, tls: dict[str, str])
     from replica.client.store_choice import SCHEME, StoreChoice
     from replica.client.transport.addresses import FILE_SIGN
     from replica.client.transport.grpc import parse_endpoints
-    from replica.client.transport.tls import is_loopback
+    from replica.text.addresses import is_loopback
 
     if scheme_of(endpoints) not in {"", "synod"} or endpoints.startswith(FILE_SIGN):
         raise InvalidArgument(f"{endpoints} is neither a list of addresses nor local:; name it in SYNOD_ENDPOINTS")
@@ -84,8 +84,7 @@ def _identify(endpoints: str, timeout_s: float, token: str, tls: dict[str, str])
 def change_choice(choice: StoreChoice | None, *, err: bool) -> None:
     """Record or withdraw the choice, and say so, and how to reach the runs in the store that it replaces."""
     from replica.client import InvalidArgument
-    from replica.client.store_choice import SCHEME, choice_path, read_choice, write_choice
-    from synod.metadata.tracking.settings import local_store
+    from replica.client.store_choice import SCHEME, choice_path, local_store, read_choice, write_choice
 
     try:
         earlier = read_choice()

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
 
-from replica.client.transport.tls import is_loopback
+from replica.text.addresses import is_loopback
 from synod.filestore.errors import ContentError
 
 PROXY_VARIABLE: Final = "SYNOD_USE_PROXY"

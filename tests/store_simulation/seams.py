@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import structlog
 
 from replica.client import ranges
-from replica.client.transport import tls
+from replica.client.transport import grpc
 from replica.consensus.registry import find_protocol
 from replica.node import startup
 from replica.node.clients import watches
@@ -51,7 +51,7 @@ def install():
     cgroups.memory_limit = lambda: None
     ranges.PAGE_KEYS = PAGE_KEYS
     watches.PAGE_WRITES_MAX = watches.LIVE_PAGE_WRITES = WATCH_PAGE_WRITES
-    tls.is_loopback = lambda _: True  # so that the client sends passwords without TLS
+    grpc.is_loopback = lambda _: True  # so that the client sends passwords without TLS
     hashlib.scrypt = lambda password, *, salt, **_: hashlib.sha256(salt + password).digest()
     for name, module in list(sys.modules.items()):
         if name.startswith(STATEFUL_PACKAGES):

@@ -16,7 +16,7 @@ from replica.client.transport.interface import Listener, PortOptions, StreamLost
 from replica.rpc import Call, Channel, Metadata, RpcError, Status, TlsFiles
 from replica.rpc.arrival import ArrivalReporter
 from replica.rpc.resolver import Resolver
-from replica.text.addresses import join_address, lacks_brackets, split_address
+from replica.text.addresses import is_loopback, join_address, lacks_brackets, split_address
 from replica.wire.typed import (
     ADMIN,
     SESSION,
@@ -244,7 +244,7 @@ class GrpcPort:
         token = self._options.token
         if not token:
             return ()
-        if self._files is None and not tls.is_loopback(endpoint):
+        if self._files is None and not is_loopback(endpoint):
             raise StreamLost(
                 f"{endpoint}: a password or a token is not sent to another host in plain text: "
                 "enable TLS on the replicas, and give tls_authority or SYNOD_TLS_AUTHORITY",

@@ -8,7 +8,6 @@ import os
 import ssl
 import stat
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -48,17 +47,6 @@ def _is_exposed(key: Path) -> bool:
     """Return True if others may read a key. Its group does not count if that is how this user was given the key."""
     found = key.stat()
     return bool(found.st_mode & (OTHERS_MAY_READ if found.st_uid == os.geteuid() else stat.S_IRWXO))
-
-
-def is_loopback(endpoint: str) -> bool:
-    """Return True if ``host:port`` is a loopback address."""
-    host = host_of(endpoint)
-    if host == "localhost":
-        return True
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 async def explain(endpoint: str, files: TlsFiles | None, peer: str = "") -> str:

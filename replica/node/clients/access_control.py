@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from replica.access.passwords import hash_token, new_token, parse_password_token, password_token
 from replica.client.errors import SynodError, Unauthenticated, Unavailable
-from replica.client.transport.tls import is_loopback
 from replica.kv import operations as kv
 from replica.kv.auth.records import FULL_RIGHTS, AuthRecords, Principal, Proof, User
 from replica.kv.auth.rights import denial, has_full_access
@@ -33,7 +32,7 @@ from replica.node.availability import Availability, Condition
 from replica.node.config.exposure import ALLOW_ANONYMOUS
 from replica.node.peers.features import FeatureGate
 from replica.rpc.link import SocketAddress
-from replica.text.addresses import host_of
+from replica.text.addresses import host_of, is_loopback
 
 from .access import SYSTEM_GRANT, AccessDenied, Credentials, Grant, Tokens, token_names
 from .audit import AuditLog

@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from replica.client.transport.tls import is_loopback
 from replica.consensus.interface import ReplicaId
 from replica.kv.auth.records import Principal, Proof
 from replica.kv.auth.state import decode_principal
 from replica.node.listeners import ListenerAddresses
 from replica.rpc import Call, Channel, Metadata, Status
+from replica.text.addresses import is_loopback
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 

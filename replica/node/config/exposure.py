@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.client.transport.tls import is_loopback
-from replica.text.addresses import split_list
+from replica.text.addresses import is_loopback, split_list
 
 from .fields import NodeConfig, SecurityConfig
 

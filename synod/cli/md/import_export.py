@@ -52,7 +52,7 @@ plan_options = combine_options(
 
 def target_connection(connection: dict[str, Any], *, dry_run: bool) -> dict[str, Any]:
     """Return how to connect to the target store. For a dry run, an empty one stands in for a new local store."""
-    from synod.metadata.tracking.settings import local_store
+    from replica.client.store_choice import local_store
 
     connection = with_local_default(connection, create=True)
     url = connection["endpoints"]

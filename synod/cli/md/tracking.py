@@ -58,7 +58,7 @@ def sync(
     that cannot be uploaded stays in the spool and stops no other. A run that may be alive on another host is
     listed as unknown, and is neither ended nor deleted.
     """
-    from synod.metadata.tracking.settings import LOCAL_URL, local_store
+    from replica.client.store_choice import LOCAL_URL, local_store
     from synod.metadata.tracking.upload.recovery import clean_spools, spooled_runs
 
     if discard and (only_list or not directories):

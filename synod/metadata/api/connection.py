@@ -10,12 +10,11 @@ from replica.access.passwords import environment_token
 from replica.client import Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
-from replica.client.store_choice import select_url, with_choice
+from replica.client.store_choice import LOCAL_URL, local_store, select_url, with_choice
 from synod.metadata.backend import Backend
 from synod.metadata.storage.database import select_prefix
 from synod.metadata.sync import Metadata
 from synod.metadata.tracking.connections import CONNECTIONS
-from synod.metadata.tracking.settings import LOCAL_URL, local_store
 
 R = TypeVar("R")
 

@@ -20,6 +20,7 @@ import msgspec
 
 from replica.client.errors import StoreUnfinished, Unavailable
 from replica.client.port import ClientStream, PortOptions, StreamLost
+from replica.client.store_choice import LOCAL_URL, local_store
 from replica.client.transport.grpc import GrpcPort
 from replica.files.unfinished import describe_unfinished
 from replica.ownership.directory_lock import DirectoryLock, DirectoryOwned
@@ -27,7 +28,6 @@ from replica.ownership.process import Liveness, ProcessRecord
 from replica.system.children import python_command
 from replica.system.platforms import RUNS_REPLICAS
 from replica.wire.typed import Hello, StatusReply
-from synod.metadata.tracking.settings import LOCAL_URL, local_store
 
 POLL_S: Final = 0.05
 

@@ -9,8 +9,6 @@ from typing import Final
 
 from replica.system.platforms import home
 
-LOCAL_URL: Final = "local:"
-
 LOCAL_ANSWER_TIMEOUT_S: Final = 30.0
 """How long a run waits for a response of the local store, which competes with the trainings for the CPUs."""
 
@@ -20,13 +18,4 @@ logger: Final = logging.getLogger("synod.tracking")
 
 def spool_root() -> Path:
     """``SYNOD_SPOOL``, by default ``spool`` in the home directory."""
-    return _absolute(os.environ.get("SYNOD_SPOOL") or home() / "spool")
-
-
-def local_store(url: str = LOCAL_URL) -> Path:
-    """The directory of ``local:DIRECTORY``; for ``local:`` alone, ``store`` in the home directory."""
-    return _absolute(url.partition(":")[2] or home() / "store")
-
-
-def _absolute(path: str | Path) -> Path:
-    return Path(os.path.abspath(os.path.expanduser(path)))
+    return Path(os.path.abspath(os.path.expanduser(os.environ.get("SYNOD_SPOOL") or home() / "spool")))

@@ -21,7 +21,7 @@ from replica.kv.operations import KeyValue
 from replica.node.clients.access import hash_token
 from replica.node.seeding import Seed
 from replica.storage.data_directory import read_identity
-from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupWriter, write_backup
+from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, BackupWriter, write_backup
 from synod.metadata.tracking.local import LocalPort
 from tests.integration.deploy.restore_support import synod
 from tests.support.containers import PROJECT
@@ -261,3 +261,32 @@ def test_restoring_a_replica_does_not_import_the_code_that_runs_one():
     )
     subprocess.run([sys.executable, "-c", program, "restore", "backup", "-c", "1.toml"], check=True)
     assert read_identity(Path("lib/1")).replica == 1
+
+
+def test_restoring_a_cluster_imports_no_client():
+    program = (
+        "import sys; from synod.cli import main; main(standalone_mode=False); "
+        "sys.exit(' '.join({'asyncio', 'grpc', 'replica.client'} & sys.modules.keys()) or 0)"
+    )
+    subprocess.run(
+        [sys.executable, "-c", program, *["restore", "backup", "--folder", "new", "--base-port", "0"]], check=True
+    )
+
+
+def test_a_cluster_is_restored_in_one_pass_over_the_backup_and_none_over_its_state(monkeypatch):
+    passes, pages = [], BackupReader.pages
+    monkeypatch.setattr(BackupReader, "pages", lambda reader: passes.append(reader) or pages(reader))
+    monkeypatch.setattr("replica.storage.state.layers.write_layer", None)
+    synod("restore backup --folder new --replicas 1 --base-port 0")
+    assert len(passes) == 1
+
+
+@pytest.mark.parametrize("target", ["--folder new --base-port 0", "-c 1.toml"])
+@pytest.mark.parametrize(("revision", "lost_bytes", "message"), [(1, 1, "cut short"), (0, 0, "impossible revisions")])
+def test_damage_after_the_header_leaves_nothing(target, revision, lost_bytes, message):
+    write_backup(damaged := Path("damaged"), BackupHeader(1, "c", revision), [ITEM])
+    os.truncate(damaged, damaged.stat().st_size - lost_bytes)
+    errors = synod(f"restore damaged {target}", 1).stderr
+    assert message in errors
+    assert "nothing was restored" in errors
+    assert sorted(path.name for path in Path().iterdir()) == ["1.toml", "backup", "damaged"]

@@ -73,6 +73,25 @@ def test_version_loads_neither_grpc_nor_the_rest_of_the_store():
     assert result.stdout.splitlines()[-1].split() == ["loaded:"]
 
 
+def test_a_core_command_reads_no_entry_points_and_collects_no_garbage_while_it_starts():
+    program = (
+        "import atexit, gc, sys; from synod.cli import main; before = gc.get_stats();"
+        "atexit.register(lambda: print('importlib.metadata' in sys.modules, gc.get_stats() == before)); main()"
+    )
+    command = [sys.executable, "-c", program, "get", "key", "--endpoints", "no address"]
+    assert subprocess.run(command, capture_output=True, text=True, check=False).stdout.split() == ["False", "True"]
+
+
+def test_choosing_a_store_does_not_import_the_metadata_store():
+    program = (
+        "import sys; from synod.cli import main; main(standalone_mode=False); print('synod.metadata' in sys.modules)"
+    )
+    result = subprocess.run(
+        [sys.executable, "-c", program, "use", "local:"], capture_output=True, text=True, check=True
+    )
+    assert result.stdout.split()[-1] == "False"
+
+
 def test_the_installed_program_runs():
     result = subprocess.run(
         [sys.executable, "-c", "from synod.cli import main; main()", "version", "--json"],

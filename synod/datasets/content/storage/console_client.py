@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from replica.client.transport.tls import is_loopback
+from replica.text.addresses import is_loopback
 from synod.filestore.errors import AccessDenied, Changed, ContentError, NoData, Unavailable
 from synod.filestore.http_connections import ANSWER_TIMEOUT_S, HttpConnections, Reply, RequestFailed
 from synod.filestore.http_proxy import proxy_hint

@@ -7,10 +7,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from replica.client.store import seconds_since_transfer
+from replica.client.store_choice import LOCAL_URL
 from replica.client.transport.interface import is_starting
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL
+from synod.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S
 
 R = TypeVar("R")
 

@@ -319,6 +319,7 @@ def test_a_serving_replica_loads_only_its_command_from_the_upper_packages(config
         store.put("key", "value")
     loaded = {".".join(name.split(".")[:2]) for name in listing.read_text().split()}
     assert "replica.node" in loaded
+    assert "rich.style" not in loaded
     assert {name for name in loaded if name.startswith(("synod.", "deploy", "bench"))} == {"synod.cli"}
 
 

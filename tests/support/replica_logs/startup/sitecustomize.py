@@ -97,8 +97,6 @@ def cheapen_start_and_exit(arguments):
     is_mlflow = "/.peers/mlflow" in sys.executable
     if is_command or is_mlflow or is_replica(arguments):  # other programs may be tests of what happens at exit
         atexit.register(gc.freeze)
-    if is_replica(arguments):
-        sys.modules["rich"] = None  # structlog imports it if an extra has installed it
 
 
 def run_shadowed_hook():
