@@ -276,8 +276,7 @@ class CompleteBackup:
         if live is not None:
             record = live.call(lambda inner: RootLocator(inner, prefix).recorded()) or record
             rewritten = live.call(partial(_find_rewritten, prefix, saved.mismatched))
-        if not self._artifacts and (warning := describe_overridden_root(record)):
-            self._report.warnings.append(f"{prefix} {warning}")
+        overridden = "" if self._artifacts else describe_overridden_root(record)
         required = [root, record.root or root, *self._included]
         gaps = [gap for gap in saved.gaps if not gap.problem or all(path_in(top, gap.uri) is None for top in required)]
         external = {gap.problem for gap in gaps if gap.problem}.difference(rewritten)
@@ -289,7 +288,7 @@ class CompleteBackup:
             prefix=prefix,
             root=root,
             catalog=saved.catalog,
-            problems=[problem for problem in saved.problems if problem not in allowed],
+            problems=[problem for problem in (*saved.problems, overridden) if problem and problem not in allowed],
             rewritten=rewritten,
             missing_external=sorted(external),
             incomplete=sorted({str(gap.object) for gap in gaps}),

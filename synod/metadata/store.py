@@ -27,7 +27,6 @@ from synod.metadata.metrics.points import PointStore
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.model import Artifact, Context, Execution, Ref
 from synod.metadata.model.delegation import delegate, facade
-from synod.metadata.model.errors import InvalidValue, logger
 from synod.metadata.objects.history import ChangeReader
 from synod.metadata.objects.puts import Puts
 from synod.metadata.objects.reader import ObjectReader
@@ -254,22 +253,14 @@ class AsyncMetadata:
     async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
         """Set tags of an object in any state. None removes a tag, and tags that are not given stay.
 
-        A name that several objects share means the newest, with a warning, unless a value would be replaced or removed.
-
         Raises:
             NotFound: there is no such object.
             InvalidValue: a name or value is invalid, or ``ref`` is ambiguous; nothing was changed.
         """
         tags = mask_tags(tags)
         identity = await self.backend.resolver.identify(ref)
-        try:
-            await self.backend.resolver.require_unique(ref, identity)
-        except InvalidValue:
-            if not await self.backend.tags.add_new(identity, tags):
-                raise
-            logger.warning("several objects are called %r, so the newest was tagged: %s", ref, identity)
-        else:
-            await self.backend.tags.tag(identity, tags)
+        await self.backend.resolver.require_unique(ref, identity)
+        await self.backend.tags.tag(identity, tags)
 
     async def watch_promotions(self, name: str, *, stage: str | None = None, coalesce: bool = False) -> PromotionWatch:
         """Watch an alias, or a ``stage`` of the model ``name``: its last move if it is set, then each new target.

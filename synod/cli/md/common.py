@@ -88,6 +88,14 @@ def warn_of_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: in
         click.echo(printable(warning), err=True)
 
 
+def refuse_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: int | None = None) -> None:
+    """Fail if the REF of a command that changes something names a run, and also a model or data set."""
+    from synod.metadata.api.run_names import hides_run
+
+    if hides_run(metadata, ref, found, at=at):
+        fail(f"{ref} is ambiguous; nothing was changed. Write {found.label} or synod.run:{ref}", USAGE)
+
+
 def require_unique(metadata: Metadata, ref: str, found: AnyObject) -> AnyObject:
     """Return what REF names to a destructive command. Raises `InvalidValue` if other objects share that name."""
     metadata.store.call(lambda inner: metadata._inner(inner).backend.resolver.require_unique(ref, found.id))

@@ -17,10 +17,10 @@ from synod.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
+    refuse_hidden_run,
     require_unique,
     store_options,
     to_builtins,
-    warn_of_hidden_run,
 )
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) ->
             if not (ref.isdecimal() or set(ref) & set(":@#")):
                 error.advice = f"for a run or an experiment, write synod.run:{ref} or synod.experiment:{ref}"
             raise
-        warn_of_hidden_run(metadata, ref, target, at=revision)
+        refuse_hidden_run(metadata, ref, target, at=revision)
     # A run's bare name passes over deleted runs, which may be the ones that are meant here.
     is_run_name = prefer_run and target.kind == "execution" and ref == target.name
     return require_unique(metadata, target.label if is_run_name else ref, target)

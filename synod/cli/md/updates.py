@@ -14,6 +14,7 @@ from synod.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
+    refuse_hidden_run,
     require_unique,
     store_options,
     to_builtins,
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 @store_options
 def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bool, **connection: Any) -> None:
     """Set or remove an object's tags, then print them. A note is the tag `note`."""
+    from synod.metadata.api.run_names import find_object
+
     given: dict[str, str | None] = dict.fromkeys(remove)
     for each in tags:
         name, sign, text = each.partition("=")
@@ -39,8 +42,9 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
             raise click.UsageError(f"the tag {printable(name)!r} is both set and removed; nothing was changed")
         given[name] = text
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = find_ref(metadata, ref)
+        found = find_object(metadata, ref) if given else find_ref(metadata, ref)
         if given:
+            refuse_hidden_run(metadata, ref, found)
             metadata.tag(ref if ref == found.label else found, given)  # a label may be shared
         now = metadata.tags(found)
     if as_json:

@@ -73,21 +73,6 @@ class TagStore:
 
         await self._db.transact("tag", build, prefetch=[self._keys.tag(identity, name) for name in wanted])
 
-    async def add_new(self, identity: int, tags: Mapping[str, str | None]) -> bool:
-        """Set tags and return True, unless that asks to replace or remove a value. Raises as `tag`."""
-        wanted = validate_tags(tags)
-        keys = {name: self._keys.tag(identity, name) for name in wanted}
-
-        async def build(txn: TransactionBuilder) -> bool:
-            await txn.require_object(self._keys, identity)
-            for name, value in wanted.items():
-                if value is None or decode_tag(await txn.get(keys[name])) not in {None, value}:
-                    return False
-            await self.write_tags(txn, identity, wanted)
-            return True
-
-        return await self._db.transact("tag", build, prefetch=list(keys.values()))
-
     async def write_tags(self, txn: TransactionBuilder, identity: int, tags: Mapping[str, str | None]) -> None:
         """Add the tags that differ to a transaction; None removes one. They must fit, as one of `split_tags` does."""
         keys = {} if identity in txn.created else {name: self._keys.tag(identity, name) for name in tags}

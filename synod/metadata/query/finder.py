@@ -40,8 +40,8 @@ from synod.metadata.query.plan import (
     plan_query,
 )
 from synod.metadata.query.suggestions import (
+    check_conditions,
     check_order,
-    warn_of_mlflow_terms,
     warn_of_unknown_names,
 )
 from synod.metadata.query.syntax import Condition, Field, conditions_in, conjuncts, join
@@ -200,7 +200,7 @@ class Finder:
         if found is None:
             found = await self._pages.first_objects(await self._with_unmerged(plan), limit, after)
         if token is None:
-            await check_order(self._backend, plan, found, order)
+            await check_order(self._backend, plan, found, order, is_shown=every_metric)
         next_token = None
         if len(found) > limit:
             found = found[:limit]
@@ -262,7 +262,7 @@ class Finder:
             return kinds.pop() if len(kinds) == 1 else None
 
         check_types(node, source, type_of_field)
-        warn_of_mlflow_terms(node)
+        check_conditions(node, source)
         orders = parse_orders(order_by, types)
         for order, _ in orders:
             type_of_field(order)

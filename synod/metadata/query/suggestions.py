@@ -1,4 +1,4 @@
-"""Rejects a sort field that no object has, warns of conditions that none can meet, and suggests what was meant."""
+"""Refuses orders and conditions whose results would mislead, explains empty results, and suggests what was meant."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from synod.metadata.model.errors import FilterError, logger
 from synod.metadata.model.identifiers import PARENT_TAG
 from synod.metadata.objects.spellings import parse_param
 from synod.metadata.query.plan import QueryPlan
-from synod.metadata.query.syntax import Field, Node, conditions_in
+from synod.metadata.query.syntax import Condition, Field, Node, conditions_in
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.keys import type_number, type_range
@@ -36,33 +36,50 @@ _STATES: Final = {"FINISHED": COMPLETE, "KILLED": CANCELED, "CANCELLED": CANCELE
 """The states of a run, by MLflow's names and other common spellings in upper case."""
 
 
-def warn_of_mlflow_terms(node: Node | None) -> None:
-    """Log a warning for each state or tag in a filter that runs have only in another spelling."""
+def check_conditions(node: Node | None, source: str) -> None:
+    """Raise `FilterError` for a condition that would select other objects than its author means."""
     for each in conditions_in(node):
-        if (each.field.entity, each.field.key) == ("tags", "mlflow.runName"):
-            logger.warning("the tag mlflow.runName exists only in MLflow's API: use the field name in this filter")
-        elif (each.field.entity, each.field.key) == ("tags", PARENT_TAG):
-            logger.warning("only runs from MLflow's clients have the tag mlflow.parentRunId: use child_runs() for all")
-        elif (each.field.entity, each.field.key) == ("", "state") and not each.operator.endswith("LIKE"):
-            for given in each.constants:
-                if (state := _STATES.get(given.upper(), given)) != given:
-                    logger.warning("no run has the state %r: use %r in this filter", given, state)
+        if problem := _describe_mlflow_term(each) or _describe_quoted_number(each):
+            raise FilterError(problem, source, each.field.position)
+
+
+def _describe_mlflow_term(condition: Condition) -> str:
+    """Explain a state or tag that runs have only in another spelling, or return ""."""
+    field = condition.field.entity, condition.field.key
+    if field == ("tags", "mlflow.runName"):
+        return "use the field name, because only MLflow's API has the tag mlflow.runName"
+    if field == ("tags", PARENT_TAG):
+        return "use child_runs(), because only runs from MLflow's clients have the tag mlflow.parentRunId"
+    if field == ("", "state") and not condition.operator.endswith("LIKE"):
+        for given in condition.constants:
+            if (state := _STATES.get(given.upper(), given)) != given:
+                return f"use {state!r}, because no run has the state {given!r}"
+    return ""
+
+
+def _describe_quoted_number(condition: Condition) -> str:
+    """Explain ``params.depth > '3'``, which no parameter meets that is a number or spells one, or return ""."""
+    value, is_order = condition.value, condition.operator in {"<", "<=", ">", ">="}
+    if condition.field.entity == "params" and is_order and isinstance(value, str):
+        return f"write {value} without quotes to compare numbers" if type(parse_param(value)) in {int, float} else ""
+    return ""
 
 
 async def check_order(
-    backend: Backend, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
+    backend: Backend, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str], *, is_shown: bool = False
 ) -> None:
     """Raise `FilterError` if the query is ordered by a name that no object of its types has.
 
-    A metric that only objects outside the selection have is no error, but the first result is then not the best.
+    A metric that only objects outside the selection have is an error too, because the first result would pass for the
+    best. That is waived if the metric ``is_shown``, as in a table, whose reader sees that the column is empty.
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """
     for at, source in enumerate([order] if isinstance(order, str) else order):
         field = plan.orders[at].field
         if found and not any(plan.has_value(each, at) for each in found):
             await check_field(backend, plan, field, source)
-            if field.entity == "metrics" and at == 0:
-                logger.warning("none of the selected runs has the metric %r, so they are not ordered by it", field.key)
+            if field.entity == "metrics" and at == 0 and not is_shown:
+                raise FilterError(f"none of the selected runs has the metric {field.key!r}", source, field.position)
 
 
 async def warn_of_unknown_names(backend: Backend, plan: QueryPlan) -> None:
@@ -70,28 +87,12 @@ async def warn_of_unknown_names(backend: Backend, plan: QueryPlan) -> None:
 
     This reads the store, so call it only to explain an empty result. In a large store it gives up without a warning.
     """
-    _warn_of_quoted_numbers(plan.node)
     compared = {(each.field.entity, each.field.key): each.field for each in conditions_in(plan.node) if each.constants}
     for field in compared.values():
         if field.entity not in {"metrics", "params"}:
             continue
         if problem := await _describe_unknown(backend, plan, field, entries_max=HINT_ENTRIES_MAX):
             logger.warning("the filter matches nothing, and %s", problem)
-
-
-def _warn_of_quoted_numbers(node: Node | None) -> None:
-    """Explain ``params.depth > '3'``. It is no error, because a parameter may be text, such as a version."""
-    for each in conditions_in(node):
-        if each.field.entity != "params" or each.operator not in {"<", "<=", ">", ">="}:
-            continue
-        if isinstance(each.value, str) and type(parse_param(each.value)) in {int, float}:
-            logger.warning(
-                "the filter matches nothing, and %s %s %r compares only text: for numbers, write %s without quotes",
-                each.field._replace(part=""),
-                each.operator,
-                each.value,
-                each.value,
-            )
 
 
 async def check_field(backend: Backend, plan: QueryPlan, field: Field, source: str) -> None:

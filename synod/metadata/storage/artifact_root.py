@@ -186,12 +186,12 @@ def named_target(location: str, storage_options: Mapping[str, Any] | None) -> Ro
 
 
 def describe_overridden_root(record: RootRecord | None) -> str:
-    """Return a backup's warning if the environment names another root than a store has recorded, or else ""."""
+    """Return a backup's problem if the environment names another root than a store has recorded, or else ""."""
     named = os.environ.get(ROOT_VARIABLE)
     if not named or record is None or record.root in {"", root_uri(named)}:
         return ""
     return (
-        f"{ROOT_VARIABLE} is {named}, but the store's artifact root is {to_location(record.root)}. The backup may lack "
+        f"{ROOT_VARIABLE} is {named}, but the store's artifact root is {to_location(record.root)}. A backup would lack "
         f"files of MLflow's runs and traces that are only there. Unset {ROOT_VARIABLE}, or if both are the same "
         "storage, pass it as --artifacts"
     )

@@ -211,7 +211,7 @@ class Database:
                     got = await self.store.read(Get(key))
                 is_new = isinstance(got, Got) and got.item is None
                 if is_new and (mistake := await find_mistake(self.store, self.keys.prefix.decode())):
-                    logger.warning("%s, so an empty store is created. %s", *mistake)
+                    raise InvalidValue("{}. {}".format(*mistake))
                 while isinstance(got, Got) and got.item is None:
                     # Only a protocol with store-wide revisions supports `Unchanged`. Any other rejects the whole
                     # transaction, so nothing is written.

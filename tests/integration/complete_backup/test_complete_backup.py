@@ -556,16 +556,16 @@ def test_only_the_traces_in_a_members_own_root_may_be_missing(vision, root, tmp_
 
 
 @pytest.mark.heavy
-def test_backups_warn_if_the_environment_overrides_the_recorded_root(cluster, vision, root, tmp_path, caplog):
+def test_backups_fail_if_the_environment_overrides_the_recorded_root(cluster, vision, root, tmp_path):
     (tmp_path / "shared").mkdir()
     synod(f"md root {tmp_path / 'shared'} --prefix vision/")
-    (warning,) = back_up()["warnings"]
-    assert warning.startswith(f"vision/ SYNOD_ARTIFACTS is {root}")
-    assert back_up(f"--artifacts {root}")["warnings"] == []
+    (problem,) = back_up(status=1)["problems"]
+    assert problem.startswith("vision/")
+    assert f"SYNOD_ARTIFACTS is {root}" in problem
+    assert back_up(f"--artifacts {root}")["problems"] == []
     synod(f"md backup one --prefix vision/ --artifacts {root}")
-    assert "SYNOD_ARTIFACTS" not in caplog.text
-    Metadata(cluster.connect(), prefix="vision/").backup(tmp_path / "one")
-    assert warning.removeprefix("vision/ ") in caplog.text
+    with pytest.raises(ValueError, match="SYNOD_ARTIFACTS is"):
+        Metadata(cluster.connect(), prefix="vision/").backup(tmp_path / "one")
 
 
 @pytest.mark.heavy

@@ -29,7 +29,7 @@ from synod.cli import main
 from synod.datasets.content import Unavailable
 from synod.datasets.content.storage import console_client
 from synod.filestore import console_upload
-from synod.filestore.errors import AccessDenied
+from synod.filestore.errors import AccessDenied, ContentError
 from synod.filestore.http_connections import HttpConnections, RequestFailed
 from synod.metadata import NotFound
 from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
@@ -548,7 +548,7 @@ def test_a_bucket_is_reached_presigned_or_else_through_the_console(site, monkeyp
         client.close()
 
 
-def test_files_without_a_record_are_downloaded_although_the_client_has_a_root_of_its_own(site, monkeypatch, caplog):
+def test_files_without_a_record_are_downloaded_although_the_client_has_a_root_of_its_own(site, monkeypatch):
     url, stop = site.console()
     site.record(url)
     with site.run() as run:
@@ -563,9 +563,9 @@ def test_files_without_a_record_are_downloaded_although_the_client_has_a_root_of
     monkeypatch.setenv("SYNOD_ARTIFACTS", str(site.directory / "laptop"))
     assert contents(site.download(run.id, "d")) == {"logged": b"new", "imported": b"old"}
     stop()
-    with pytest.raises(NotFound):
-        site.download(run.id, "d/imported")
-    assert "cannot be listed" in caplog.text
+    for name in ("d/imported", "d"):
+        with pytest.raises(ContentError, match="cannot be listed"):
+            site.download(run.id, name)
 
 
 def test_without_an_artifact_root_the_publisher_of_a_file_chooses_whether_to_copy_it(site):

@@ -34,7 +34,7 @@ from synod.metadata.model import (
     Artifact,
     Execution,
 )
-from synod.metadata.model.errors import NotFound, logger
+from synod.metadata.model.errors import NotFound
 from synod.metadata.model.identifiers import PROXY
 from synod.metadata.objects.file_registry import MANIFEST, lists_files, path_of
 from synod.metadata.runs.lifecycle.run_directories import read_run_directory
@@ -110,7 +110,7 @@ class TreeSelector:
     async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
         from synod.filestore.drivers import is_chained
-        from synod.filestore.errors import ContentError
+        from synod.filestore.errors import ContentError, Unavailable
         from synod.filestore.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
@@ -128,10 +128,10 @@ class TreeSelector:
         try:
             return await self._list_unrecorded(Source(recorded.root, self._options).child(inner), path, files)
         except (ContentError, OSError, ImportError) as error:
-            logger.warning(
-                "the store's artifact root cannot be listed, so files of %s may be left out: %s", run.label, error
-            )
-            return {}
+            raise Unavailable(
+                f"the store's artifact root cannot be listed, so files of {run.label} could be left out: {error}. "
+                "Nothing was downloaded. Make that root reachable, or name each file"
+            ) from error
 
     async def _list_unrecorded(self, directory: Source, path: str, files: Container[str]) -> dict[str, Source]:
         from synod.filestore.errors import AccessDenied

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from synod.metadata.maintenance.file_methods import Location, to_root
 from synod.metadata.model.arguments import as_int, as_tuple
-from synod.metadata.model.errors import logger
+from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.artifact_root import describe_overridden_root
 from synod.metadata.store import AsyncMetadata
 
@@ -52,8 +52,8 @@ async def backup(
     limit = SCRUB_BYTES if scrub_bytes is None else as_int(scrub_bytes, "scrub_bytes", least=0)
     root, options = await self.backend.db.artifact_root.locate(artifacts and to_root(artifacts), storage_options)
     recorded = await self.backend.db.artifact_root.recorded(refresh=False)
-    if not artifacts and (warning := describe_overridden_root(recorded)):
-        logger.warning("%s", warning)
+    if not artifacts and (problem := describe_overridden_root(recorded)):
+        raise InvalidValue(problem)
     roots = [root, *map(to_root, as_tuple(include, "include"))]
     repository = Repository(destination, storage_options)
     return await SnapshotWriter(self, repository, roots, options, verify=verify).run(progress, limit)

@@ -154,23 +154,21 @@ def test_a_misspelled_team_or_prefix_is_neither_created_nor_backed_up(cluster, t
     cluster("md usage --prefix teams/vision/scratch/")
 
 
-def warnings_on_opening(prefix, caplog, **credentials):
-    caplog.clear()
-    with synod.connect(os.environ["SYNOD_ENDPOINTS"], timeout_s=60, **credentials) as store:
-        synod.Metadata(store, prefix=prefix).revision()
-    return [record.getMessage() for record in caplog.records if record.name == "synod.metadata"]
+def open_metadata(prefix):
+    with synod.connect(os.environ["SYNOD_ENDPOINTS"], timeout_s=60, token=os.environ["SYNOD_TOKEN"]) as store:
+        return synod.Metadata(store, prefix=prefix).revision()
 
 
-def test_python_warns_when_it_creates_a_store_in_place_of_a_teams(cluster, caplog):
+def test_python_creates_no_store_in_place_of_a_teams(cluster):
     cluster("team add vision")
-    token = os.environ["SYNOD_TOKEN"]
+    keys = all_keys()
     for prefix in ("vision", "teams/vision/", "teams/vision/md"):
-        (warning,) = warnings_on_opening(prefix, caplog, token=token)
-        assert 'prefix="teams/vision/md/"' in warning
-    (warning,) = warnings_on_opening("teams/visoin/md/", caplog, token=token)
-    assert "no team 'visoin'" in warning
-    for prefix in ("md/", "speech/", "teams/vision/md/", "teams/vision/scratch/"):
-        assert warnings_on_opening(prefix, caplog, token=token) == []
+        with pytest.raises(synod.InvalidValue, match='prefix="teams/vision/md/"'):
+            open_metadata(prefix)
+    with pytest.raises(synod.InvalidValue, match="no team 'visoin'"):
+        open_metadata("teams/visoin/md/")
+    assert all_keys() == keys
+    assert all(map(open_metadata, ("md/", "speech/", "teams/vision/md/", "teams/vision/scratch/")))
 
 
 def test_a_member_who_has_not_selected_the_team_learns_how(cluster):

@@ -1,9 +1,11 @@
 """Parameters that MLflow's API received as text, in filters and in the columns of every table."""
 
 import re
+from contextlib import nullcontext
 
 import pytest
 
+import synod
 from synod.console.pages import export
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.api.entities import Pair
@@ -106,9 +108,9 @@ async def test_a_hash_that_spells_a_number_keeps_its_text_when_it_is_alone(conso
         ("state = 'COMPLETE' AND tags.state = 'FINISHED'", ""),
     ],
 )
-async def test_a_native_filter_in_the_terms_of_mlflow_gets_a_warning(console, ids, caplog, source, advice):
-    await console.md.find(kind="execution", filter=source)
-    assert advice in caplog.text if advice else not caplog.text
+async def test_a_native_filter_in_the_terms_of_mlflow_is_refused(console, ids, source, advice):
+    with pytest.raises(synod.FilterError, match=re.escape(advice)) if advice else nullcontext():
+        await console.md.find(kind="execution", filter=source)
 
 
 async def test_a_number_that_was_logged_as_one_stays_beside_text(console):

@@ -117,15 +117,24 @@ def test_sync_does_not_warn_of_a_run_that_uploads_for_itself(tmp_path):
         assert not command("sync").stderr
 
 
-@pytest.mark.parametrize(
-    ("source", "advice"),
-    [("params.lr > '0.01'", "write 0.01 without quotes"), ("params.lr > 'a'", ""), ("params.lr = '0.2'", "")],
-)
-def test_a_number_in_quotes_is_named_as_the_reason_for_an_empty_result(endpoints, caplog, source, advice):
-    assert "resnet" not in command("runs", "-", source).stdout
+@pytest.mark.parametrize("source", ["params.lr > '0.01'", "NOT params.lr <= '0.01' OR name = 'resnet'"])
+def test_an_order_against_a_number_in_quotes_is_refused(endpoints, source):
+    assert "write 0.01 without quotes" in command("runs", "-", source, status=2).output
     pytest.importorskip("pandas")
-    assert synod.runs(filter=source).empty
-    assert advice in caplog.text if advice else not caplog.text
+    with pytest.raises(synod.FilterError, match=r"write 0\.01 without quotes"):
+        synod.runs(filter=source)
+    assert synod.runs(filter="params.lr > 'a' OR params.lr = '0.2'").empty
+
+
+@pytest.mark.parametrize("arguments", [("delete", "twin", "--dry-run"), ("tag", "twin", "a=1")])
+def test_a_change_is_refused_if_a_model_and_a_run_have_its_name(endpoints, tmp_path, arguments):
+    (weights := tmp_path / "weights").write_text("1")
+    with synod.start_run("twin") as run:
+        run.log_model(weights, name="twin")
+    refusal = command(*arguments, status=2).output
+    assert "synod.model:twin@1" in refusal
+    assert "synod.run:twin" in refusal
+    assert "twin@1" in command("show", "twin").stdout
 
 
 def test_the_bare_name_of_an_experiment_gets_the_spelling_that_works(endpoints):

@@ -158,13 +158,14 @@ def test_no_destructive_command_or_call_chooses_among_namesakes(job):
 
 
 @pytest.mark.parametrize("limit", [None, 1])
-def test_an_order_by_a_metric_of_another_experiment_warns(job, caplog, limit):
+def test_an_order_by_a_metric_of_another_experiment_is_refused(job, limit):
     log(job.start(experiment="a"), [1]).finish()
     log(job.start(experiment="b"), [1], "acc").finish()
-    job.md.runs("b", order_by="-metrics.acc", limit=limit)
-    assert "none of the selected" not in caplog.text
-    job.md.runs("a", order_by="-metrics.acc", limit=limit)
-    assert "none of the selected runs has the metric 'acc'" in caplog.text
+    assert len(job.md.runs("b", order_by="-metrics.acc", limit=limit)) == 1
+    with pytest.raises(synod.FilterError, match="none of the selected runs has the metric 'acc'"):
+        job.md.runs("a", order_by="-metrics.acc", limit=limit)
+    with pytest.raises(synod.FilterError, match="none of the selected runs has the metric 'acc'"):
+        job.md.find(kind="execution", filter="context = 'a'", order_by="-metrics.acc", limit=limit or 10)
 
 
 def test_an_evaluation_leaves_a_training_running_and_then_complete(job):

@@ -291,16 +291,12 @@ def test_no_parameter_holds_a_memory_address(job):
     }
 
 
-def test_a_new_tag_goes_to_the_newest_of_a_name(job, caplog):
+def test_a_name_that_several_runs_have_is_not_tagged(job):
     first, second = (job.start(name="nightly", key=None) for _ in range(2))
-    job.md.tag("synod.run:nightly", {"a": "1"})
-    assert f"the newest was tagged: {second.id}" in caplog.text
-    result = command(job, "tag", "synod.run:nightly", "a=1", "b=2")
-    assert (result.exit_code, caplog.text.count("the newest was tagged")) == (0, 2)
-    for value in ("other", None):
-        with pytest.raises(synod.InvalidValue, match="several"):
-            job.md.tag("synod.run:nightly", {"c": "3", "a": value})
-    assert (job.md.tags(first.id), job.md.tags(second.id)) == ({}, {"a": "1", "b": "2"})
+    with pytest.raises(synod.InvalidValue, match="several"):
+        job.md.tag("synod.run:nightly", {"a": "1"})
+    assert "several" in command(job, "tag", "synod.run:nightly", "a=1").output
+    assert (job.md.tags(first.id), job.md.tags(second.id)) == ({}, {})
 
 
 @pytest.mark.parametrize("has_own_connection", [False, True])
