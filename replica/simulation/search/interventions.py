@@ -107,7 +107,25 @@ class Interventions:
         conductor.execute(Action("yield", leader, successor))
         if successor not in conductor.group or draw.random() < 0.2:
             conductor.tick(leader, 1.01)  # the transfer times out
+        elif self._execution.has_leases and draw.random() < 0.4:
+            self._finish_without(leader)
         self._interleave_requests(leader)
+
+    def _finish_without(self, leader: ReplicaId) -> None:
+        """Let a transfer go on without its leader, at once or after that has renewed its lease, and then read there."""
+        conductor, late = self._conductor, list(self._conductor.in_flight)
+        conductor.connect(conductor.nodes)
+        for _ in range(self._draw.choice((0, 4))):
+            conductor.tick(leader, 0.3)
+            conductor.drain()
+        conductor.connect(replica for replica in conductor.nodes if replica != leader)
+        conductor.in_flight.extend(packet for packet in late if packet.delivery.peer == leader)
+        conductor.drain()
+        for successor in filter(conductor.leads, conductor.group):
+            conductor.propose(successor)
+        conductor.drain()
+        conductor.read(leader)
+        raise RoundInterrupted(leader)
 
     def _seal(self, step: Step) -> None:
         self.seal_at(step.action.replica)
