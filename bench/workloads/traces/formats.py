@@ -6,7 +6,9 @@ import csv
 import re
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from itertools import chain
 from math import isfinite
 from typing import Any, Final, NamedTuple
@@ -28,6 +30,8 @@ _HISTORY_KINDS: Final = _KINDS | {"add": "add"}
 
 _FINGERPRINT: Final = re.compile(r"#[0-9a-f]{32}:([0-9]{1,18})")
 """How `replica.verification.history.brief` writes a long value, with its size."""
+
+_read_rows: Final = partial(csv.reader, strict=True, skipinitialspace=True)
 
 _HARNESS_CLIENTS: Final = ("loader ", "canary ", "final ")
 """The clients in a benchmark's history that are not its load."""
@@ -63,15 +67,26 @@ class TraceReader:
         """Return the error for a line."""
         return TraceError(f"{self._path}, line {line}: {message}")
 
+    def keys(self) -> Iterator[str]:
+        """Like `calls`, for their keys alone. For speed, it passes over the faults of a table's rows."""
+        is_history, lines = self._open()
+        if is_history:
+            return (call.key for call in self._parse_history(lines))
+        return self._scan_keys(lines)
+
     def calls(self) -> Iterator[TracedCall]:
         """Yield the calls. Raises `TraceError`, `TextFileError` and `OSError`."""
-        lines = text_lines(self._path, LINE_CHARACTERS_MAX)
-        first = next(lines, "")
-        parse = self._parse_history if first.lstrip().startswith("{") else self._parse_table
-        yield from parse(chain([first], lines))
+        is_history, lines = self._open()
+        yield from self._parse_history(lines) if is_history else self._parse_table(lines)
         if self._skipped:
             names = ", ".join(repr(name) for name, _ in self._skipped.most_common(5))
             self.omissions.append(f"unsupported calls were skipped: {self._skipped.total():,} ({names})")
+
+    def _open(self) -> tuple[bool, Iterator[str]]:
+        """Return whether the file is a history, and its lines."""
+        lines = text_lines(self._path, LINE_CHARACTERS_MAX)
+        first = next(lines, "")
+        return first.lstrip().startswith("{"), chain([first], lines)
 
     def _skip(self, line: int, operation: str, supported: dict[str, str]) -> None:
         if not self._skip_unsupported:
@@ -82,14 +97,25 @@ class TraceReader:
             )
         self._skipped[operation[:40]] += 1
 
+    def _parse_header(self, cells: list[str]) -> list[str]:
+        names = [re.sub("[ -]", "_", name.strip().lower()) for name in cells]
+        if any(names.count(name) != 1 for name in COLUMNS) or names.count("region") > 1:
+            raise self.error(1, f"expected a header that names {','.join(COLUMNS)} and optionally region, once each")
+        return names
+
+    def _scan_keys(self, lines: Iterator[str]) -> Iterator[str]:
+        rows = _read_rows(lines)
+        with suppress(csv.Error):
+            names = self._parse_header(next(rows))
+            width, operation, key = len(names), names.index("operation"), names.index("key")
+            for row in rows:
+                if len(row) == width and row[operation].strip().lower() in _TABLE_KINDS:
+                    yield row[key]
+
     def _parse_table(self, lines: Iterator[str]) -> Iterator[TracedCall]:
-        rows = csv.reader(lines, strict=True, skipinitialspace=True)
+        rows = _read_rows(lines)
         try:
-            names = [re.sub("[ -]", "_", name.strip().lower()) for name in next(rows)]
-            if any(names.count(name) != 1 for name in COLUMNS) or names.count("region") > 1:
-                raise self.error(
-                    1, f"expected a header that names {','.join(COLUMNS)} and optionally region, once each"
-                )
+            names = self._parse_header(next(rows))
             for row in filter(None, rows):
                 if len(row) != len(names):
                     raise self.error(rows.line_num, f"expected {len(names)} fields, and found {len(row)}")

@@ -12,12 +12,14 @@ import tempfile
 import weakref
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
-from itertools import groupby
+from itertools import groupby, islice
 from math import inf
 from pathlib import Path
 from typing import Final
+
+import numpy as np
 
 from bench.workloads.traces.formats import TracedCall, TraceError, TraceReader
 from replica.files.textfiles import TextFileError
@@ -141,6 +143,32 @@ def index_trace(path: str, sizes: range, *, skip_unsupported: bool) -> TraceInde
         raise TraceError(f"{path} cannot be loaded: {error.strerror}") from None
 
 
+def _count_lines(path: str) -> int:
+    with Path(path).open("rb") as file:
+        return 1 + sum(block.count(b"\n") for block in iter(partial(file.read, 1 << 16), b""))
+
+
+def _has_too_many(keys: Iterable[str]) -> bool:
+    """Return True if the keys have more than `KEYS_MAX` distinct hashes. This takes far less than indexing them."""
+    hashes, step = map(hash, keys), 1 + KEYS_MAX // 16
+    seen, count = np.empty(KEYS_MAX + step, np.int64), 0
+    while True:
+        batch = np.fromiter(islice(hashes, step), np.int64)
+        seen[count : count + len(batch)] = batch
+        count += len(batch)
+        if count > KEYS_MAX:
+            filled = seen[:count]
+            filled.sort()
+            is_new = np.append(True, filled[1:] != filled[:-1])
+            if (count := int(is_new.sum())) > KEYS_MAX:
+                return True
+            seen[:count] = filled[is_new]
+        if len(batch) < step:
+            return False
+
+
 @lru_cache(maxsize=16)
 def _index(path: str, sizes: range, skip_unsupported: bool, _version: tuple[int, ...]) -> TraceIndex:
+    if _count_lines(path) > KEYS_MAX and _has_too_many(TraceReader(path, skip_unsupported=skip_unsupported).keys()):
+        raise TraceError(f"{path} has more than {KEYS_MAX:,} distinct keys: sample it by key, or cut it")
     return TraceIndex(TraceReader(path, skip_unsupported=skip_unsupported), sizes)

@@ -10,6 +10,8 @@ from bench.results import read_results
 from bench.runs.planning import resolve
 from bench.suites.config import ClusterShape, Experiment, Load, SuiteError, Sweep, TargetEntry
 from bench.workloads.config import WorkloadError, load_workload, workload_fields
+from bench.workloads.traces import index
+from bench.workloads.traces.formats import TraceError
 from bench.workloads.traces.share import divide_trace
 from replica.verification import read_history
 from tests.unit.bench.simulated.simulated_faults_support import simulate
@@ -159,3 +161,18 @@ async def test_a_final_burst_is_no_overload(tmp_path):
 async def test_a_burst_of_large_values_is_split_into_commands_that_fit(tmp_path):
     _, calls = await replay(tmp_path / "out", write(tmp_path, HEADER + "0,put,k,500000,a\n" * 10 + "1,get,k,,a\n"))
     assert [call.outcome for call in calls] == ["ok"] * 11
+
+
+@pytest.mark.parametrize("is_history", [False, True])
+def test_too_many_keys_are_refused_before_any_is_indexed(tmp_path, monkeypatch, is_history):
+    def trace(name, count):
+        calls = [("put", f"k{n % count}") for n in range(300)] + [("scan", f"other{n}") for n in range(50)]
+        invoke = '{{"type":"invoke","id":1,"client":"a","operation":"{}","key":"{}","arguments":{{}},"time":1}}\n'
+        header, line = (HISTORY.splitlines(True)[0], invoke) if is_history else (HEADER, "1,{},{},20,ohio\n")
+        return write(tmp_path, header + "".join(line.format(*call) for call in calls), name)
+
+    monkeypatch.setattr(index, "KEYS_MAX", 100)
+    assert index.index_trace(trace("fits", 100), range(16, 99), skip_unsupported=True).keys == 100
+    monkeypatch.delattr(index, "TraceIndex")
+    with pytest.raises(TraceError, match="has more than 100 distinct keys"):
+        index.index_trace(trace("exceeds", 101), range(16, 99), skip_unsupported=True)
