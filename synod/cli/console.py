@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -20,6 +21,9 @@ from synod.cli.exit_status import USAGE, exit_on_error, fail
 from synod.cli.local_store import with_local_default
 
 PORT: Final = 8400
+
+COLLECTION_THRESHOLD: Final = 10_000
+"""Net allocations between two garbage collections. Most of what a request allocates is freed before that."""
 
 
 @click.command()
@@ -204,6 +208,9 @@ def console(
     )
 
     def ready(address: str) -> None:
+        # Each collection of the oldest generation would walk all imported modules, which takes 60 ms.
+        gc.freeze()
+        gc.set_threshold(COLLECTION_THRESHOLD)
         click.echo(f"The console is at {address} (Ctrl-C ends it)")
         if open_browser:
             webbrowser.open(address)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import enum
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -46,8 +45,7 @@ class Partition(NamedTuple):
     """Returns those of some keys that are members at a revision."""
 
 
-@dataclass(frozen=True, slots=True)
-class Cell:
+class Cell(msgspec.Struct, frozen=True):
     """A value of a projection that needs more than the defaults."""
 
     value: Any
@@ -71,3 +69,5 @@ class Projection(NamedTuple):
     """Replaces the entries' rows in tables of its own, in place of storing the values."""
     schema: Sequence[str] = ()
     """Idempotent statements that create those tables."""
+    is_small: bool = False
+    """A value takes little to read and to keep, so a search loads many at once."""

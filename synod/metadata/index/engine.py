@@ -24,6 +24,7 @@ from synod.metadata.index.throttle import THROTTLE
 from synod.metadata.index.view import View
 from synod.metadata.storage.caches import StoreCaches
 from synod.metadata.storage.database import Database
+from synod.metadata.storage.reused_objects import reusing_objects
 
 T = TypeVar("T")
 
@@ -212,9 +213,13 @@ class DerivedIndex:
         revision: int,
         use: Callable[[View], Awaitable[T]],
     ) -> T:
+        async def read(view: View) -> T:
+            with reusing_objects(db, view.revision):
+                return await use(view)
+
         if not await self._catch_up(generation, db, partitions, revision):
-            return await self._bypass(generation.file, partitions, revision, use)
-        return await self._use_view(generation, partitions, use, partial(self._note_search, partitions))
+            return await self._bypass(generation.file, partitions, revision, read)
+        return await self._use_view(generation, partitions, read, partial(self._note_search, partitions))
 
     async def _verify(self, feed: Feed, db: Database, revision: int) -> int:
         """Return by how many revisions the feed is behind. Raises `IndexLost` unless it can catch up."""

@@ -86,7 +86,7 @@ class View:
         cells = self._cells(projection)
         if outdated := await self.run(cells.outdated):
             self._unlock_if_many(projection, outdated)
-            for batch in batched(sorted(outdated, key=lambda entry: entry.key), LOADED_KEYS):
+            for batch in batched(sorted(outdated, key=lambda entry: entry.key), _batch_size(projection)):
                 if self._lock.is_held:
                     await self._reload(projection, batch)
                 else:
@@ -197,6 +197,10 @@ class View:
         self.loads += len(keys)
         values = [loaded[entry.key] for entry in entries]
         return await self._file.run(partial(self._cells(projection).write, entries, values, self._backlog))
+
+
+def _batch_size(projection: Projection) -> int:
+    return LOADED_KEYS * (8 if projection.is_small and THROTTLE.get() is None else 1)
 
 
 def _distinct(entries: list[Entry]) -> list[Entry]:

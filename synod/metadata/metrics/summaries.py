@@ -234,12 +234,14 @@ class SummaryStore:
         """Return the summaries of all writers for each object, including its tail."""
         only = None if names is None else list(dict.fromkeys(names))
         chosen: Sequence[str | None] = [None] if only is None else only
-        prefixes = [self._keys.summaries_of(owner, name) for owner in ids for name in chosen]
+        prefixes = self._keys.summaries_of_all(ids, chosen)
         stored, counters = await asyncio.gather(
             read_groups(self._db, prefixes, revision), self.tails.counters(ids if chosen else (), revision)
         )
         groups = iter(stored)
-        items = {owner: [item for _ in chosen for item in next(groups)] for owner in ids}
+        if len(chosen) > 1:
+            stored = [[item for _ in chosen for item in next(groups)] for _ in ids]
+        items = dict(zip(ids, stored if chosen else [[]] * len(ids), strict=True))
         is_near = all(map(self.tail_summaries.is_near, counters.values()))
         tails = await map_concurrently(
             lambda owner: self._unmerged(counters[owner], items[owner], only, revision),

@@ -26,8 +26,9 @@ from synod.metadata.objects.staging import staged_ids
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.id_scan import read_groups
+from synod.metadata.storage.id_scan import read_groups, read_many
 from synod.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
+from synod.metadata.storage.reused_objects import reused_objects
 
 T = TypeVar("T", Artifact, Execution, Context)
 
@@ -137,8 +138,15 @@ class ObjectReader:
 
     async def read_stored(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
         """Like `objects_at`, but without checking leases."""
-        items = await self._db.fetch_all([self._keys.object(each) for each in ids], revision)
-        return [None if item is None else decode_object(item) for item in items]
+        wanted, reused = list(ids), reused_objects(self._db, revision)
+        missing = [each for each in wanted if each not in reused.objects]
+        items = await read_many(self._db, list(map(self._keys.object, missing)), revision) if missing else []
+        decoded = [None if item is None else decode_object(item) for item in items]
+        reused.add(missing, decoded, items)
+        if len(missing) == len(wanted):
+            return decoded
+        found = dict(zip(missing, decoded, strict=True))
+        return [found[each] if each in found else reused.objects[each] for each in wanted]
 
     async def ids_by_name(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
         """Return the ids of the objects of these types that have one of the names."""

@@ -20,7 +20,7 @@ from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.params import to_text
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.id_scan import read_groups
+from synod.metadata.storage.id_scan import read_groups, read_many
 from synod.metadata.storage.keys import validate_text
 from synod.metadata.storage.pin_records import CONTENT_TAGS, VersionChange
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -116,7 +116,8 @@ class TagStore:
 
     async def read_tag(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
         """Return one tag of each object, or None where it is missing."""
-        return list(map(decode_tag, await self._db.fetch_all([self._keys.tag(each, name) for each in ids], revision)))
+        keys = [self._keys.tag(each, name) for each in ids]
+        return list(map(decode_tag, await read_many(self._db, keys, revision)))
 
     async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
         """Return the tags of many objects at a revision."""

@@ -12,7 +12,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.index import topics
 from synod.metadata.index.definitions import Aspect, Partition, Projection
 from synod.metadata.model import MODEL_STAGE_TAG, PURGED, Artifact, Asset
-from synod.metadata.storage.id_scan import list_ids
+from synod.metadata.storage.id_scan import list_ids, read_groups
 from synod.metadata.storage.keys import ALIAS
 
 
@@ -78,6 +78,6 @@ class IndexedModels:
         return [asset.name if asset else None for asset in await self._load_assets(ids, revision)]
 
     async def _load_promoted(self, ids: Sequence[int], revision: int) -> list[bool]:
-        aliases = await self._db.fetch_prefixes([self._keys.edges_of(each, ALIAS) for each in ids], revision)
+        aliases = await read_groups(self._db, [self._keys.edges_of(each, ALIAS) for each in ids], revision)
         stages = await self._backend.tags.read_tag(MODEL_STAGE_TAG, ids, revision)
         return [bool(own) or stage in ACTIVE_STAGES for own, stage in zip(aliases, stages, strict=True)]

@@ -331,6 +331,10 @@ class Database:
         txn.require_unchanged(key, 0)
         return True
 
+    def is_building_at(self, revision: int) -> bool:
+        """Return True if a read at this revision joins the read set of a transaction."""
+        return _building_at(revision) is not None
+
     def observe(self, revision: int) -> None:
         """Note a revision seen in a response. Audit records are keyed by the newest one."""
         self.newest_revision = max(self.newest_revision, revision)

@@ -25,6 +25,12 @@ KEYS_PER_REQUEST: Final = 12
 TRIAL_PAGE_KEYS: Final = 512
 """Where prefixes turn out to lie far apart, a page of this size adds a seventh to the cost of their requests."""
 
+DENSE_KEYS_MIN: Final = 128
+"""Fewer single keys are mostly the page of a search, which lies far apart."""
+
+SKIPPED_VALUES_MAX: Final = 2
+"""Like `SKIPPED_KEYS_MAX`, where the values may be large."""
+
 ID_END: Final = (1 << 64) - 1
 
 
@@ -49,6 +55,14 @@ async def read_groups(db: Database, prefixes: Sequence[bytes], revision: int) ->
     return list(map(dict(zip(ordered, groups, strict=True)).__getitem__, prefixes))
 
 
+async def read_many(db: Database, keys: Sequence[bytes], revision: int) -> list[KeyValue | None]:
+    """Like `Database.fetch_all`, with range reads where many keys of one family lie close together."""
+    if len(keys) < DENSE_KEYS_MIN or db.is_building_at(revision) or len(set(map(len, keys))) > 1:
+        return await db.fetch_all(keys, revision)
+    groups = await _skip_scan(db, sorted(set(keys)), revision, TRIAL_PAGE_KEYS, SKIPPED_VALUES_MAX)
+    return list(map({item.key: item for group in groups for item in group}.get, keys))
+
+
 async def _skip_scan(
     db: Database, prefixes: Sequence[bytes], revision: int, page_keys: int, skipped_max: int
 ) -> list[list[KeyValue]]:
@@ -70,9 +84,11 @@ async def _skip_scan(
         before, done = done, bisect_left(prefixes, start[:width])
         # A short page means few objects, which one batch of requests finishes.
         if skipped > skipped_max * (done - before) or limit < page_keys:
-            batch = prefixes[done : done + FETCHES_MAX]
+            batch, limit = prefixes[done : done + FETCHES_MAX], min(limit, page_keys)
             groups.update(zip(batch, await db.fetch_prefixes(batch, revision), strict=True))
             done += len(batch)
+        else:
+            limit = min(4 * limit, PAGE_KEYS_MAX)
     return list(groups.values())
 
 

@@ -426,8 +426,12 @@ class Keys:
         return self.summaries_of(owner, name) + hexadecimal(writer)
 
     def summaries_of(self, owner: int, name: str | None = None) -> bytes:
-        begin = self.summaries + hexadecimal(owner) + b"/"
-        return begin if name is None else begin + encode_text(name) + b"\x00"
+        return self.summaries_of_all([owner], [name])[0]
+
+    def summaries_of_all(self, owners: Iterable[int], names: Iterable[str | None]) -> list[bytes]:
+        """The prefix of each owner's summaries of each metric, or for None of all its metrics."""
+        ends = [b"/" if name is None else b"/" + encode_text(name) + b"\x00" for name in names]
+        return [self.summaries + hexadecimal(owner) + end for owner in owners for end in ends]
 
     def tag(self, owner: int, name: str) -> bytes:
         return self.tags_of(owner) + encode_text(name)

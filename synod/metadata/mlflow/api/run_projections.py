@@ -45,7 +45,7 @@ class RunProjections:
                 name, (Aspect.OBJECT, *_ATTRIBUTE_ASPECTS.get(key, ())), partial(self._load_attribute, key)
             )
         if field.entity == "metric":
-            return Projection(name, (Aspect.METRICS,), partial(self._load_metric, key))
+            return Projection(name, (Aspect.METRICS,), partial(self._load_metric, key), is_small=True)
         if field.entity == "param":
             return Projection(name, (Aspect.PARAMS, Aspect.TAGS), partial(self._load_param, key))
         if field.entity == "dataset":

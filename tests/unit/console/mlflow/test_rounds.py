@@ -304,3 +304,20 @@ async def test_listing_versions_takes_no_range_for_each_of_them(site, monkeypatc
         assert [(each.step, each.metrics) for each in versions] == [(7, {"m": number}) for number in range(count)]
         costs.append(cost.requests)
     assert costs[1] - costs[0] == 4 * 4  # the keys of the version, its run, its logged model and that one's edge
+
+
+async def test_the_first_search_of_versions_reads_each_once_and_in_ranges(site, monkeypatch):
+    monkeypatch.setattr(id_scan, "FEW_GROUPS", 2)
+    monkeypatch.setattr(id_scan, "DENSE_KEYS_MIN", 2)
+    costs = []
+    for name, count in (("warm", 3), ("few", 10), ("many", 30)):
+        await site.mlflow.registry.models.create(name)
+        for _ in range(count):
+            await site.mlflow.registry.versions.create(name, "s3://bucket/model")
+    for name in ("warm", "few", "many"):
+        with site.meter.measure() as cost:
+            response = await site.near.get(API + "model-versions/search", params={"filter": f"name = '{name}'"})
+        costs.append(cost)
+    assert len(response.json()["model_versions"]) == 30
+    assert costs[2].requests == costs[1].requests
+    assert costs[2].records - costs[1].records == 4 * 20  # a version's number, its object, and its tag in two scans

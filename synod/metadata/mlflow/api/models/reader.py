@@ -31,7 +31,6 @@ from synod.metadata.model.homes import choose_home
 from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
-from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.file_paths import PINNED, is_pinned, parse_path
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.pin_records import PointerName
@@ -197,7 +196,7 @@ class RegistryReader:
         tags = await self._backend.tags.tags_at([each.id for each in artifacts], revision)
         as_listed = [replace(each, name=f"{name}@{each.version}") for name, each in versions]
         await self._pins.correct_tags(as_listed, tags, revision)
-        details = await map_concurrently(lambda each: self.details(each, revision), artifacts)
+        details = await self.details_of_all(artifacts, revision)
         return [
             mapping.to_version(name, each, own, tags[each.id])
             for (name, _), each, own in zip(versions, artifacts, details, strict=True)
@@ -220,12 +219,25 @@ class RegistryReader:
 
     async def details(self, version: Artifact, revision: int) -> VersionDetails:
         """Return the source and the run of a version. Those of a native one follow from its URI and its lineage."""
-        if (stored := mapping.details_of(version, VersionDetails)) is not None:
+        return (await self.details_of_all([version], revision))[0]
+
+    async def details_of_all(self, versions: Sequence[Artifact], revision: int) -> list[VersionDetails]:
+        """Like `details`, for many versions."""
+        reader, stored = self._backend.reader, [mapping.details_of(each, VersionDetails) for each in versions]
+        native = [each.id for each, own in zip(versions, stored, strict=True) if own is None]
+        producers = await reader.neighbour_ids(native, EdgeCode.PRODUCERS, revision)
+        runs = await reader.read_stored({run for own in producers.values() for run in own}, revision)
+        run_ids = {each.id: each.mlflow_id for each in runs if isinstance(each, Execution)}
+
+        def complete(version: Artifact, own: VersionDetails | None) -> VersionDetails:
+            if own is None:
+                run_id = next((run_ids[run] for run in producers[version.id] if run in run_ids), None)
+                return VersionDetails(source=self.locations.to_mlflow(version.uri), run_id=run_id)
             if is_pinned(version.uri):  # deployment tools download from the source
-                return replace(stored, source=self.locations.to_mlflow(version.uri), storage_location="")
-            return stored
-        runs = await self._backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
-        return VersionDetails(source=self.locations.to_mlflow(version.uri), run_id=runs[0].mlflow_id if runs else None)
+                return replace(own, source=self.locations.to_mlflow(version.uri), storage_location="")
+            return own
+
+        return list(map(complete, versions, stored))
 
     async def _with_aliases(self, asset: Asset, versions: Sequence[Artifact], revision: int) -> list[ModelVersion]:
         described, aliases = await asyncio.gather(

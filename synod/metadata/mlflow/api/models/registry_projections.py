@@ -17,7 +17,6 @@ from synod.metadata.mlflow.api.models.reader import RegistryReader
 from synod.metadata.model import PROMPT_TAG, REGISTERED_MODEL_TYPE, Artifact, asset_name_of
 from synod.metadata.query.indexed_models import IndexedModels
 from synod.metadata.query.syntax import Field
-from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 KIND: Final = Field("", "kind")
@@ -77,15 +76,14 @@ class RegistryProjections:
         versions = await self._backend.assets.artifacts(ids, revision)
         named = [(renamed.get(each.asset, asset_name_of(each)), each) for each in versions]
         described = await self._reader.describe_versions(named, revision)
-        depends = await map_concurrently(partial(self._read_producers, revision=revision), versions)
-        return [Cell(each, depends=own) for each, own in zip(described, depends, strict=True)]
+        depends = await self._read_producers(versions, revision)
+        return [Cell(own, depends=depends.get(each.id, ())) for each, own in zip(versions, described, strict=True)]
 
-    async def _read_producers(self, version: Artifact, revision: int) -> list[tuple[int, Aspect]]:
-        """Return the objects from which the run of a native version follows."""
-        if details_of(version, VersionDetails) is not None:
-            return []
-        runs = await self._db.read_ids(self._keys.edges_of(version.id, EdgeCode.PRODUCERS), revision)
-        return [(run, Aspect.OBJECT) for run in runs]
+    async def _read_producers(self, versions: Sequence[Artifact], revision: int) -> dict[int, list[tuple[int, Aspect]]]:
+        """Return the objects from which the run of each native version follows."""
+        native = [each.id for each in versions if details_of(each, VersionDetails) is None]
+        producers = await self._backend.reader.neighbour_ids(native, EdgeCode.PRODUCERS, revision)
+        return {identity: [(run, Aspect.OBJECT) for run in runs] for identity, runs in producers.items()}
 
     async def _load_heads(self, field: Field, number: int, ids: Sequence[int], revision: int) -> list[Cell | None]:
         def to_cell(head: ModelHead) -> Cell:
@@ -112,15 +110,13 @@ class RegistryProjections:
         return [name and _kind(flag) for name, flag in zip(names, flags, strict=True)]
 
     async def _load_details(self, name: str, ids: Sequence[int], revision: int) -> list[Cell | None]:
-        async def load(version: Artifact | None) -> Cell | None:
-            if version is None:
-                return None
-            details = await self._reader.details(version, revision)
-            if name == "run_id":
-                return Cell(details.run_id, depends=await self._read_producers(version, revision))
-            return Cell(details.source)
-
-        return await map_concurrently(load, await self._indexed.read_versions(ids, revision))
+        versions = list(filter(None, await self._indexed.read_versions(ids, revision)))
+        depends = await self._read_producers(versions, revision) if name == "run_id" else {}
+        cells = {
+            each.id: Cell(own.run_id if name == "run_id" else own.source, depends=depends.get(each.id, ()))
+            for each, own in zip(versions, await self._reader.details_of_all(versions, revision), strict=True)
+        }
+        return list(map(cells.get, ids))
 
 
 def _kind(prompt_tag: str | None) -> str:
