@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from cachetools import LRUCache
 
 from replica.client.errors import SynodError
 from synod.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
@@ -27,6 +30,7 @@ from synod.metadata.objects.file_registry import Content
 from synod.metadata.runs.lifecycle.records import KEY_TAG
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.storage.keys import trailing_id
+from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.replacements import is_uploaded_spans, note_replacement
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
@@ -37,7 +41,16 @@ from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_ke
 DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
 
+RECENT_RUNS_MAX: Final = 16
+
 _LOG: Final = logging.getLogger(__name__)
+
+
+class _LastUpload(NamedTuple):
+    """A run's latest upload, whose reads the next one starts from."""
+
+    path: str
+    reads: KnownReads
 
 
 class ArtifactUploads:
@@ -45,6 +58,8 @@ class ArtifactUploads:
 
     def __init__(self, trees: RunTrees, digests: DigestTasks) -> None:
         self._root, self._trees, self._digests = trees.root, trees, digests
+        self._recent = WeakKeyDictionary[MlflowStore, LRUCache[str, _LastUpload]]()
+        """For each connection, by the id of the run."""
 
     async def upload(self, store: MlflowStore, path: str, body: AsyncIterator[bytes], size: int | None = None) -> None:
         """Write a file atomically as it arrives."""
@@ -72,7 +87,9 @@ class ArtifactUploads:
         """Return the upload to a path that a client has named."""
         if not path.startswith(VERSION_DIRECTORY):
             path = check_path(path)
-        return Upload(self._root, store, self._digests, path)
+        if store not in self._recent:
+            self._recent[store] = LRUCache(RECENT_RUNS_MAX)
+        return Upload(self._root, store, self._digests, path, recent=self._recent[store])
 
     async def delete(self, store: MlflowStore, path: str) -> None:
         """Delete a file or a directory. Files that a training has logged are left to garbage collection."""
@@ -131,15 +148,27 @@ class Upload:
     """One upload of a file."""
 
     def __init__(
-        self, root: ArtifactRoot, store: MlflowStore, digests: DigestTasks, path: str, *, is_copy: bool = False
+        self,
+        root: ArtifactRoot,
+        store: MlflowStore,
+        digests: DigestTasks,
+        path: str,
+        *,
+        is_copy: bool = False,
+        recent: MutableMapping[str, _LastUpload] | None = None,
     ) -> None:
         self._root, self._store, self._digests, self._path, self._is_copy = root, store, digests, path, is_copy
         self._backend = store.metadata.backend
         parsed = parse_path(f"/{path}")
         self._run_file = file = parsed if parsed and parsed.is_in_run_directory else None
         """The path, if it looks like that of a run's file."""
+        self._recent = {} if recent is None else recent
+        last = self._recent.pop(file.name, None) if file else None
+        known = last.reads if last and last.path != path else None  # they show their own file as locked
         prefetch = [self._backend.keys.external(file.name), *file_keys(self._backend, file)] if file else []
-        self._lock = FileLock(self._backend, self._choose, prefetch)
+        if file and known and (run := known.keys.get(prefetch[0])):
+            prefetch += run_keys(self._backend, int(run.value), file.inner, f"/{path}")
+        self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
         """Where in the root the file goes."""
         self._copies: dict[str, Artifact] = {}
@@ -169,6 +198,8 @@ class Upload:
                 if await self._lock.release(None, is_stored=False):
                     await self._digests.run(self._record_digest(), self._stored, wait_s)
             raise
+        if self._run_file and self._lock.known:
+            self._recent[self._run_file.name] = _LastUpload(self._path, self._lock.known)
         if old_spans is not None:
             await note_replacement(self._store.traces, self._stored)
         if is_unread:

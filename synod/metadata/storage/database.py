@@ -54,6 +54,7 @@ from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.caches import StoreCaches
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, NONCE_BIT, Keys, trailing_id
+from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.past_states import record_past_states
 from synod.metadata.storage.pins import PinReader
 from synod.metadata.storage.reads import FETCHES_MAX, compacted_as_stale, read_keys, read_snapshot
@@ -68,6 +69,9 @@ ATTEMPTS: Final = 64
 
 RESENDS: Final = 4
 """Sends of an unanswered request before its error is raised."""
+
+KNOWN_REVISIONS_MAX: Final = 64
+"""`KnownReads` that are older are not used."""
 
 PAUSE_FIRST_S: Final = 0.001
 PAUSE_MAX_S: Final = 0.1
@@ -457,6 +461,7 @@ class Database:
         *,
         reading: bool = False,
         prefetch: Sequence[bytes] = (),
+        known: KnownReads | None = None,
     ) -> R:
         """Build a transaction and commit it, rebuilding it after each conflict. Returns the result of ``build``.
 
@@ -466,12 +471,13 @@ class Database:
             action: for the audit record. With None there is no record, so the writes themselves must be idempotent.
             reading: the first attempt is not blind, and has a revision when ``build`` is called.
             prefetch: keys that ``build`` will read, to fetch with the first request. Implies ``reading``.
+            known: the first attempt starts from these, unless they are old. If one has changed, that costs a round.
 
         Raises:
             Conflict: all `ATTEMPTS` attempts conflicted with other writers. Nothing was changed.
             MaybeCommitted: a response was lost, and no resend has shown whether the transaction committed.
         """
-        return self._with_revision(*await self.commit(action, build, reading=reading, prefetch=prefetch))
+        return self._with_revision(*await self.commit(action, build, reading=reading, prefetch=prefetch, known=known))
 
     async def _read_user(self) -> str:
         """Ask the nearest replica, which takes no consensus round. Those of release 0.3 cannot tell."""
@@ -490,6 +496,7 @@ class Database:
         *,
         reading: bool = False,
         prefetch: Sequence[bytes] = (),
+        known: KnownReads | None = None,
     ) -> tuple[R, int]:
         """Like `transact`, and also return the revision of the commit, or at which there was nothing to write."""
         await self.open_nearby()
@@ -497,6 +504,8 @@ class Database:
             self.user = await self._read_user()
         call = _Call(self, action, build, prefetch)
         txn = TransactionBuilder(self, reading=reading or bool(prefetch), stale=True)
+        if known is not None and self._is_recent(known):
+            txn.start_from(known)
         pause_s = PAUSE_FIRST_S
         for attempt in range(ATTEMPTS):
             if (outcome := await call.attempt(txn, attempt)) is not None:
@@ -507,6 +516,11 @@ class Database:
             # The revision of a failed transaction is as good as a linearizable read's, but outdated after a pause.
             txn = TransactionBuilder(self, reading=True, revision=0 if attempt else call.failed_at)
         raise Conflict(f"{action or 'a write'} conflicted with other writers {ATTEMPTS} times")
+
+    def _is_recent(self, known: KnownReads) -> bool:
+        layout = known.keys.get(self.keys.layout)
+        is_same_layout = layout is not None and layout.mod_revision == self.layout_revision
+        return is_same_layout and self.newest_revision - known.revision <= KNOWN_REVISIONS_MAX
 
     def _with_revision(self, result: R, revision: int) -> R:
         """Fill in the commit revision of an object that the transaction wrote."""
@@ -634,6 +648,8 @@ class _Call(Generic[R]):
             self._db.pins.note_commit(txn, response.revision)
             for warning in txn.warnings:
                 logger.warning("%s", warning)
+            if txn.on_commit:
+                txn.on_commit(operation, response.revision)
             if txn.sum_listeners:
                 _report_sums(txn, operation, response)
             return result, response.revision

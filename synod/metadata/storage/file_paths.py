@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
+from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
@@ -92,6 +93,7 @@ def to_location(uri: str) -> str:
     return uri
 
 
+@lru_cache(maxsize=256)  # an upload asks 16 times
 def parse_path(uri: str) -> FilePath | None:
     """Return the file group that a URI points into, or None if there is none."""
     if not _HEXADECIMAL.search(uri) or _PINNED.search(uri):

@@ -22,9 +22,11 @@ class ReadSet:
 
     def __init__(self) -> None:
         self.conditions: dict[Condition, None] = {}
+        self.items: dict[bytes, KeyValue | None] = {}
 
     def add_key(self, key: bytes, item: KeyValue | None) -> None:
         """Record the value of a key, or its absence."""
+        self.items[key] = item
         self.conditions[Compare(key, "mod", "=", 0 if item is None else item.mod_revision)] = None
 
     def add_prefix(self, prefix: bytes, revision: int) -> None:

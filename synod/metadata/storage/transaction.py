@@ -32,6 +32,7 @@ from replica.kv.operations import (
 )
 from synod.metadata.model.errors import UnitTooLarge, missing_object
 from synod.metadata.storage.keys import Keys
+from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.pin_records import RegistryChange
 from synod.metadata.storage.reads import ReadSet, read_keys, read_snapshot
 
@@ -101,6 +102,8 @@ class TransactionBuilder:
         """Logged if it commits."""
         self.sum_listeners: dict[bytes, Callable[[int], None]] = {}
         """By counter, what to call with its new value when the response to the commit arrives."""
+        self.on_commit: Callable[[Transaction, int], None] | None = None
+        """Called with the transaction and its revision if the response says that it has committed."""
         self._conditions: dict[Condition, None] = {}
         self._writes: dict[bytes, Write] = {}
         self._deleted_ranges: list[DeleteRange] = []
@@ -112,6 +115,15 @@ class TransactionBuilder:
         item = await self._read(key)
         self.read_set.add_key(key, item)
         return item
+
+    def start_from(self, known: KnownReads) -> None:
+        """Take the revision and the reads of an earlier transaction. Only for a stale attempt that has read nothing."""
+        assert self.stale
+        self.revision, self._read_cache, self._prefix_cache = known.revision, dict(known.keys), dict(known.prefixes)
+
+    def known_reads(self) -> KnownReads:
+        """Return what this attempt has read and used."""
+        return KnownReads(self.revision, self.read_set.items, self._prefix_cache)
 
     def cached(self, key: bytes) -> KeyValue | None:
         """Return a key's item if this attempt has read it."""
@@ -137,6 +149,7 @@ class TransactionBuilder:
     async def prefetch_prefixes(self, prefixes: Sequence[bytes]) -> None:
         """Like `prefetch`, for those of the prefixes that have few keys. The attempt must have its revision."""
         assert self.revision
+        prefixes = [each for each in prefixes if each not in self._prefix_cache]
         spans = [Range(each, prefix_end(each), FEW_KEYS, revision=self.revision) for each in prefixes]
         for prefix, page in zip(prefixes, await asyncio.gather(*map(self._store.read, spans)), strict=True):
             assert isinstance(page, Ranged)

@@ -26,12 +26,14 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import Overloaded, SynodError
+from replica.kv.operations import Transaction
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import FILE_TYPE, Artifact
 from synod.metadata.objects.file_registry import Content, Registration
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.file_paths import FilePath, parse_path
+from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import read_upload, register_upload, write_upload
 from synod.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
@@ -67,15 +69,23 @@ class _Locked(Exception):
 
 
 class FileLock:
-    """One upload's lock on its file. ``prefetch`` has keys that choosing and locking the file will probably read."""
+    """One upload's lock on its file.
+
+    Args:
+        prefetch: keys that choosing and locking the file will probably read.
+        known: the `known` of an earlier lock on another file of the directory.
+    """
 
     def __init__(
         self,
         backend: Backend,
         choose: Callable[[TransactionBuilder], Awaitable[UploadTarget]],
         prefetch: Sequence[bytes] = (),
+        known: KnownReads | None = None,
     ) -> None:
         self._backend, self._db, self._choose, self._prefetch = backend, backend.db, choose, prefetch
+        self.known = known
+        """What the transaction that took the lock has read."""
         self._id = secrets.token_hex(8)
         self.target = UploadTarget("")
         """Known once the lock is held."""
@@ -84,6 +94,7 @@ class FileLock:
 
     async def check(self) -> UploadTarget:
         """Raise the errors that `acquire` would, before a long transfer. Returns the target, which is then fixed."""
+        self.known = None
 
         async def build(txn: TransactionBuilder) -> UploadTarget:
             target = await self._choose(txn)
@@ -112,11 +123,12 @@ class FileLock:
         while True:
             abandoned = seen if now() - seen_at >= LOCK_TIMEOUT_S else ()
             try:
-                build = partial(self._lock, abandoned=abandoned)
+                build, known, self.known = partial(self._lock, abandoned=abandoned), self.known, None
                 self.target, self._path, done = await self._db.transact(
-                    None, build, reading=True, prefetch=self._prefetch
+                    None, build, reading=True, prefetch=self._prefetch, known=known
                 )
                 while self._path is not None and done is not None:
+                    self.known = None
                     done = await self._db.transact(None, partial(self._clear_batch, self._path, done), reading=True)
             except _Locked as locked:
                 if locked.args != seen:
@@ -147,7 +159,11 @@ class FileLock:
         txn.put(backend.keys.registration(path), encode(replace(registration, content=None, writer=self._id, lock=1)))
         if record is not None and record.digest:
             await backend.writer.replace(txn, record, replace(record, digest=""))
+        txn.on_commit = partial(self._note_reads, txn)
         return target, path, await self._clear_digests(txn, path, ids, ())
+
+    def _note_reads(self, txn: TransactionBuilder, committed: Transaction, revision: int) -> None:
+        self.known = txn.known_reads().after(committed, revision)
 
     async def _clear_batch(self, path: FilePath, done: set[int], txn: TransactionBuilder) -> set[int] | None:
         if (own := await self._read_own(txn, path)) is None:
@@ -174,6 +190,7 @@ class FileLock:
         async def renew() -> None:
             while self._path is not None:
                 await asyncio.sleep(RENEW_EVERY_S)
+                self.known = None
                 with suppress(SynodError):
                     await self._db.transact(None, build, reading=True)
 
@@ -234,9 +251,11 @@ class FileLock:
 
         done: set[int] | None = set()
         prefetch = file_keys(backend, path) + (run_keys(backend, run, name, uri) if name else [])
+        known = self.known if is_stored else None
         try:
             while done is not None:
-                done = await self._db.transact(action, partial(build, done), prefetch=prefetch)
+                done = await self._db.transact(action, partial(build, done), prefetch=prefetch, known=known)
+                known = None
         except _Locked:
             return False
         return True

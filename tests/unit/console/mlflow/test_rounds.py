@@ -12,6 +12,7 @@ from synod.metadata.assets.stages import STAGES
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import MODEL_STAGE_TAG
+from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage import id_scan
 from synod.metadata.uploads.files import record_upload
 from tests.support.mlflow_routes import (
@@ -275,12 +276,31 @@ async def test_cached_files_follow_additions_renames_and_deletions(site):
     assert await listed() == "cdefghijkz"
 
 
-async def test_a_small_upload_takes_seven_trips(site):
+async def test_a_small_upload_takes_three_trips_after_another(site):
     scenario = await Scenario("a").create(site.near)
-    for name in ("warm", "measured"):
+    for name in ("first", "warm", "measured"):
         with site.meter.measure() as cost:
             response = await scenario.send(site.near, f"PUT {FILE}", path=f"{DIRECTORY}/{name}.txt")
-    assert (response.status_code, cost.writes, cost.trips) == (200, 2, 7), cost.log
+    assert (response.status_code, cost.writes, cost.trips) == (200, 2, 3), cost.log
+
+
+async def test_an_upload_sees_what_has_changed_since_the_previous_one(site):
+    scenario = await Scenario("a").create(site.near)
+    run = scenario.values["run"]
+    uri = (await site.mlflow.runs.info(run, await site.md.revision())).artifact_uri
+
+    async def upload(console, name, content):
+        path = f"/api/2.0/mlflow-artifacts/artifacts/{uri.partition(':')[2].strip('/')}/m/{name}"
+        (await console.put(path, content=content)).raise_for_status()
+
+    await upload(site.near, "a", b"1")
+    await upload(site.other, "b", b"2")
+    await upload(site.near, "b", b"33")
+    version = {"name": "a", "source": f"{uri}/m", "run_id": run}
+    created = await site.other.post(API + "model-versions/create", json=version)
+    await upload(site.near, "c", b"444")
+    stored = await site.md.resolve(f"a@{created.json()['model_version']['version']}")
+    assert {file["name"]: file["size"] for file in stored.custom[MANIFEST]["files"]} == {"a": 1, "b": 2, "c": 3}
 
 
 async def test_listing_versions_takes_no_range_for_each_of_them(site, monkeypatch):
