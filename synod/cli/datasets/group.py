@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -51,6 +53,8 @@ _DETECTOR_FLAGS: Final = {
     "--reformat",
 }
 
+_WITHOUT_MATRICES: Final = {"publish", "read", "profile", "diff"}
+
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
 
@@ -76,8 +80,11 @@ _SECTIONS = {
 
 
 @click.group(cls=SummaryGroup, sections=_SECTIONS)
-def data() -> None:
+@click.pass_context
+def data(context: click.Context) -> None:
     """Publish, read, profile and compare data set versions, and find and repair errors."""
+    if context.invoked_subcommand in _WITHOUT_MATRICES and "numpy" not in sys.modules:
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # each thread spins for 0.1 s when NumPy is imported
 
 
 for _command in (publish, read, profile, diff, repair, impact):

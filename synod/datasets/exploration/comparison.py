@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 EXAMPLES: Final = 5
 
+SORTED_KEYS_MAX: Final = 4_000_000
+"""So many keys are shown to be unique by sorting their hashes in memory, which saves 6 % of a diff."""
+
 _Example = tuple[int | None, int | None, list[str]]
 """A sample's position in each version, and the columns to show if it is in both."""
 
@@ -141,6 +144,11 @@ class _Comparison:
 
     def _require_unique(self, table: str, samples: SampleTable, keys: Sequence[str], count: int) -> None:
         stored = ", ".join(f"k{n}" for n in range(len(keys)))
+        if count <= SORTED_KEYS_MAX:
+            hashes = self._space.array(f"SELECT hash({stored}) FROM {table}")
+            hashes.sort()
+            if (hashes[1:] != hashes[:-1]).all():
+                return
         (distinct,) = self._space.row(f"SELECT count(*) FROM (SELECT DISTINCT {stored} FROM {table})")
         if distinct < count:
             self._space.drop("old", "new")

@@ -71,7 +71,7 @@ def read_chunks(file: TableFile, dialect: Dialect, characters: int) -> Iterator[
                 if not (more := text.read((len(chunk) - position) // 8) + text.readline()):
                     break
                 chunk += more
-            if chunk.strip("\r\n"):
+            if chunk.lstrip("\r\n"):
                 yield chunk.encode()
 
 
