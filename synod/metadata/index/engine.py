@@ -127,7 +127,8 @@ class DerivedIndex:
                 generation = None
                 try:
                     generation = await self._open(db, revision)
-                    return await self._read(generation, db, partitions, revision, use)
+                    with reusing_objects(db):
+                        return await self._read(generation, db, partitions, revision, use)
                 except IndexLost as error:
                     reason = str(error)
                     await self._discard(generation, error)
@@ -213,13 +214,9 @@ class DerivedIndex:
         revision: int,
         use: Callable[[View], Awaitable[T]],
     ) -> T:
-        async def read(view: View) -> T:
-            with reusing_objects(db, view.revision):
-                return await use(view)
-
         if not await self._catch_up(generation, db, partitions, revision):
-            return await self._bypass(generation.file, partitions, revision, read)
-        return await self._use_view(generation, partitions, read, partial(self._note_search, partitions))
+            return await self._bypass(generation.file, partitions, revision, use)
+        return await self._use_view(generation, partitions, use, partial(self._note_search, partitions))
 
     async def _verify(self, feed: Feed, db: Database, revision: int) -> int:
         """Return by how many revisions the feed is behind. Raises `IndexLost` unless it can catch up."""

@@ -24,7 +24,6 @@ from synod.metadata.model.arguments import id_of
 from synod.metadata.model.errors import NotFound
 from synod.metadata.objects.staging import staged_ids
 from synod.metadata.objects.types import TypeCatalog
-from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.id_scan import read_groups, read_many
 from synod.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
@@ -43,10 +42,11 @@ class ObjectReader:
     async def get(self, ref: Ref, *, at: int | None = None) -> AnyObject:
         """Return an object, now or at a revision. Raises `NotFound`."""
         identity = id_of(ref)
-        (item,), revision = await self._db.pins.snapshot([self._keys.object(identity)], at)
+        items, revision = await self._db.pins.snapshot([self._keys.object(identity)], at)
         if pinned := await self._db.pins.version(identity, revision):
             return pinned
-        (found,) = await self.apply_liveness([None if item is None else decode_object(item)], revision)
+        stored = reused_objects(self._db, revision).decode([identity], items, revision)
+        (found,) = await self.apply_liveness(stored, revision)
         if found is None:
             raise NotFound(f"there is no object {identity} at revision {revision}")
         return found
@@ -139,14 +139,14 @@ class ObjectReader:
     async def read_stored(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
         """Like `objects_at`, but without checking leases."""
         wanted, reused = list(ids), reused_objects(self._db, revision)
-        missing = [each for each in wanted if each not in reused.objects]
+        known = reused.at(revision)
+        missing = [each for each in wanted if each not in known]
         items = await read_many(self._db, list(map(self._keys.object, missing)), revision) if missing else []
-        decoded = [None if item is None else decode_object(item) for item in items]
-        reused.add(missing, decoded, items)
+        decoded = reused.decode(missing, items, revision)
         if len(missing) == len(wanted):
             return decoded
         found = dict(zip(missing, decoded, strict=True))
-        return [found[each] if each in found else reused.objects[each] for each in wanted]
+        return [found[each] if each in found else known[each] for each in wanted]
 
     async def ids_by_name(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
         """Return the ids of the objects of these types that have one of the names."""

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from synod.metadata.backend import Backend
 from synod.metadata.model.results import Lineage
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
+from synod.metadata.storage.reused_objects import reusing_objects
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -21,7 +22,8 @@ def scored(method: F) -> F:
     """Wrap a method that returns an object, a list of them or a `Lineage`, or that yields objects."""
 
     async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return await _with_metrics(self.backend, await method(self, *args, **kwargs), kwargs.get("at"))
+        with reusing_objects(self.backend.db):
+            return await _with_metrics(self.backend, await method(self, *args, **kwargs), kwargs.get("at"))
 
     async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         async with aclosing(method(self, *args, **kwargs)) as items:
