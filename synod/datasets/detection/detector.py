@@ -58,11 +58,14 @@ class Detector:
         self, table: Any, constraints: Iterable[str] | None = None, *, progress: Progress | None = None
     ) -> None:
         """Profile a table. See `detect` for the arguments and errors."""
+        self._read(table, constraints, progress)
+        self._train()
+
+    def _read(self, table: Any, constraints: Iterable[str] | None, progress: Progress | None) -> None:
         self._progress = report = progress or silent
         report("reading the table", 0, 1)
         self.table = Table.of(table)
         self._rules = parse(constraints or (), self.table.names)
-        self._train()
 
     def _train(self) -> None:
         table, report = self._canonical.table, self._progress
@@ -216,6 +219,7 @@ class Detector:
         odds = np.full(KINDS, settings.stage_odds)
         context = StageWeights(labels, kinds, by_value[cells], voted, odds * misplacement_factors(labels, kinds))
         before = context.blend(by_value, predictions.probabilities)
+        del by_value
         predictions.probabilities = before.copy()
         propagate(self._canonical.table, labels, predictions)
         propagated = np.where(np.isclose(propagated, voted), context.held_out, propagated)
@@ -253,4 +257,11 @@ def detect(
     Raises:
         TableError: The table, the examples or a constraint is invalid.
     """
-    return Detector(table, constraints, progress=progress).detect(examples)
+    # The labels are known, so only the variant that they need is trained. Two would take twice the time and memory.
+    detector = Detector.__new__(Detector)
+    detector._read(table, constraints, progress)
+    labels = Labels.of(detector.table, examples)
+    if verbatim := detector._canonical.columns_with_wrong_spelling(labels):
+        detector._canonical = CanonicalTable(detector.table, verbatim)
+    detector._train()
+    return detector._score(labels, Settings())

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from functools import cache, cached_property
 from typing import Final, NamedTuple
@@ -62,7 +62,7 @@ _PREFIX: Final = re.compile(r"[A-Z][a-z]+(?=[A-Z][a-z])")
 
 
 class _Signal(NamedTuple):
-    strengths: Floats
+    strengths: Floats | Bits
     """For each cell, as (columns, rows), a factor on the precision; 0 without the signal."""
     prior: tuple[float, ...]
     """The prior of `PRECISIONS` if the table has errors of this kind."""
@@ -86,10 +86,13 @@ class Signals:
             for signal in signals:
                 precisions = _infer_precisions(signal, labels, held_out >= threshold)
                 precisions[precisions < PRECISION_MIN] = 0
-                np.maximum(added, precisions[:, None] * signal.strengths, out=added)
+                for own, precision, strengths in zip(added, precisions, signal.strengths, strict=True):
+                    np.maximum(own, precision * strengths, out=own)
             has_signal = np.any([signal.strengths > 0 for signal in signals], axis=0)
             lowered = _lower_without_signal(before, has_signal | predictions.contextual, has_signal, labels)
-            predictions.probabilities = added + (1 - added) * lowered
+            for k, others in enumerate(lowered):
+                added[k] += (1 - added[k]) * others
+            predictions.probabilities = added
         for k in np.flatnonzero((predictions.probabilities >= threshold).any(axis=1)).tolist():
             column = self._table.columns[k]
             suggested = np.full(len(column.values), -1)
@@ -105,8 +108,8 @@ class Signals:
     def _spelling_signals(self) -> list[_Signal]:
         columns = list(enumerate(self._table.columns))
 
-        def cells(by_value: Sequence[Bits]) -> Floats:
-            return np.array([each[column.codes] for each, (_, column) in zip(by_value, columns, strict=True)], float)
+        def cells(by_value: Sequence[Bits]) -> Bits:
+            return np.array([each[column.codes] for each, (_, column) in zip(by_value, columns, strict=True)], bool)
 
         # Lookalikes that chance explains are as weak a signal as variants.
         by_chance = [resemble_by_chance(column) for _, column in columns]
@@ -176,14 +179,15 @@ def _infer_precisions(signal: _Signal, labels: Labels, is_flagged: Bits) -> Floa
     return np.asarray(softmax(joint, axis=2) @ PRECISIONS @ shared)
 
 
-def _lower_without_signal(probabilities: Floats, exempt: Bits, has_signal: Bits, labels: Labels) -> Floats:
-    """Lower the odds of the cells without a signal, in the columns where most labelled errors have one."""
+def _lower_without_signal(probabilities: Floats, exempt: Bits, has_signal: Bits, labels: Labels) -> Iterator[Floats]:
+    """Yield each column, with lower odds for the cells without a signal if most of its labelled errors have one."""
     size = len(probabilities)
     errors = np.bincount(labels.columns, labels.wrong, size)
     explained = np.bincount(labels.columns, labels.wrong * has_signal[labels.columns, labels.rows], size)
     factors = np.where(explained >= EXPLAINED_MIN, np.minimum(2 * (errors - explained + 0.5) / (errors + 1), 1), 1)
-    odds = np.where(exempt, 1, factors[:, None])
-    return np.asarray(odds * probabilities / (1 + (odds - 1) * probabilities))
+    for column, is_exempt, factor in zip(probabilities, exempt, factors, strict=True):
+        odds = np.where(is_exempt, 1, factor)
+        yield odds * column / (1 + (odds - 1) * column)
 
 
 def _rare_shapes(column: Column) -> Bits:

@@ -10,12 +10,15 @@ from __future__ import annotations
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 from scipy.special import logsumexp, softmax
 
 from synod.datasets.detection.dependencies import GROUP_MIN
 from synod.datasets.detection.labels import Labels
 from synod.datasets.detection.numbers import group_medians
-from synod.datasets.detection.table import Bits, Floats, Ints, Table
+from synod.datasets.detection.table import Bits, Floats, Table
+
+Kinds = NDArray[np.int8]
 
 WEIGHTS: Final = np.linspace(0, 1, 11)
 PRIORS: Final = np.array([[0.02, *[0.01] * 6, 0.03, 0.04, 0.05, 0.8], [0.77, *[0.02] * 9, 0.05]])
@@ -50,7 +53,7 @@ class StageWeights:
         odds: The prior odds that the stage suits the table, for each kind of value.
     """
 
-    def __init__(self, labels: Labels, kinds: Ints, before: Floats, after: Floats, odds: Floats) -> None:
+    def __init__(self, labels: Labels, kinds: Kinds, before: Floats, after: Floats, odds: Floats) -> None:
         self._kinds = kinds
         blended = np.clip(before[:, None] + np.outer(after - before, WEIGHTS), LABEL_NOISE, 1 - LABEL_NOISE)
         strata = labels.columns, _strata(before, after, kinds[labels.columns, labels.rows])
@@ -66,14 +69,17 @@ class StageWeights:
 
     def blend(self, before: Floats, after: Floats, weight_min: float = 0.0) -> Floats:
         """Return the calibrated probabilities of all cells, as (columns, rows). Lower weights count as 0."""
-        weights = np.take_along_axis(self._weights, _strata(before, after, self._kinds), axis=1)
-        weights[weights < weight_min] = 0
-        return np.asarray(before + weights * (after - before))
+        blended = np.empty(before.shape)
+        for k, (old, new) in enumerate(zip(before, after, strict=True)):  # by column, for small temporary arrays
+            weights = self._weights[k, _strata(old, new, self._kinds[k])]
+            weights[weights < weight_min] = 0
+            blended[k] = old + weights * (new - old)
+        return blended
 
 
-def without_context(table: Table, missing: Bits, probabilities: Floats) -> tuple[Floats, Ints]:
+def without_context(table: Table, missing: Bits, probabilities: Floats) -> tuple[Floats, Kinds]:
     """Return the probabilities with each established value's capped at its median, and the kind of each cell."""
-    capped, kinds = probabilities.copy(), np.where(missing, MISSING, UNUSUAL)
+    capped, kinds = probabilities.copy(), np.where(missing, MISSING, UNUSUAL).astype(np.int8)
     for position, column in enumerate(table.columns):
         usual = group_medians(column.codes, probabilities[position], column.counts)
         established = ((usual < SUSPECT) & (column.counts >= GROUP_MIN))[column.codes] & ~missing[position]
@@ -82,7 +88,7 @@ def without_context(table: Table, missing: Bits, probabilities: Floats) -> tuple
     return capped, kinds
 
 
-def misplacement_factors(labels: Labels, kinds: Ints) -> Floats:
+def misplacement_factors(labels: Labels, kinds: Kinds) -> Floats:
     """Return a factor on the odds of each kind: the chance that no labelled error is misplaced, if that is so."""
     factors = np.ones(KINDS)
     if not labels.wrong[kinds[labels.columns, labels.rows] == ESTABLISHED].any():
@@ -92,9 +98,9 @@ def misplacement_factors(labels: Labels, kinds: Ints) -> Floats:
     return factors
 
 
-def generalization_kinds(table: Table, probabilities: Floats, targets: Bits) -> Ints:
+def generalization_kinds(table: Table, probabilities: Floats, targets: Bits) -> Kinds:
     """Return `ESTABLISHED` where a value is rarely suspected, else 1 for the target of a substitution, else 0."""
-    kinds = targets.astype(np.int64)
+    kinds = targets.astype(np.int8)
     for position, column in enumerate(table.columns):
         usual = group_medians(column.codes, probabilities[position], column.counts)
         kinds[position, (usual < CONTESTED)[column.codes]] = ESTABLISHED
@@ -102,7 +108,7 @@ def generalization_kinds(table: Table, probabilities: Floats, targets: Bits) -> 
 
 
 def generalization_weights(
-    labels: Labels, kinds: Ints, before: Floats, after: Floats, *, predictable: bool
+    labels: Labels, kinds: Kinds, before: Floats, after: Floats, *, predictable: bool
 ) -> StageWeights:
     """Return the weights of the classifier that has learned from substitutions; see `StageWeights`.
 
@@ -112,5 +118,5 @@ def generalization_weights(
     return StageWeights(labels, kinds, before, np.where(np.maximum(before, after) > CONTESTED, after, before), odds)
 
 
-def _strata(before: Floats, after: Floats, kinds: Ints) -> Ints:
+def _strata(before: Floats, after: Floats, kinds: Kinds) -> Kinds:
     return np.asarray(2 * kinds + (after > before))

@@ -106,3 +106,15 @@ def test_examples_of_other_rows_or_columns_are_refused(detector):
         detector.detect({240: {"city": "Wien"}})
     with pytest.raises(TableError, match="no column 'town'"):
         detector.detect({0: {"town": "Wien"}})
+
+
+def test_labels_that_correct_a_spelling_cost_no_second_training(monkeypatch):
+    table = {"amount": [f"{n},5" for n in range(100, 200)], "kind": ["a", "b"] * 50}
+    examples = {row: {"amount": f"{100 + row}.5", "kind": "ab"[row % 2]} for row in range(10)}
+    reused = Detector(table)
+    expected = reused.detect(examples)
+    assert reused._variant is not None
+    trainings, train = [], Detector._train
+    monkeypatch.setattr(Detector, "_train", lambda self: trainings.append(train(self)))
+    assert (detect(table, examples).probabilities == expected.probabilities).all()
+    assert len(trainings) == 1
