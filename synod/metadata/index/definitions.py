@@ -55,6 +55,15 @@ class Cell(msgspec.Struct, frozen=True):
     """The other keys that the value was derived from."""
 
 
+class Ranking(NamedTuple):
+    """The start of the order of all keys by a number, in any partition."""
+
+    ranked: Sequence[tuple[float, Key]]
+    """In order. It has every key with its value that precedes the last one, and may have others and other values."""
+    unranked: Sequence[Key]
+    """The keys for which that does not hold."""
+
+
 class Projection(NamedTuple):
     """A value of each entry. The name identifies its meaning, in all partitions and across restarts."""
 
@@ -71,3 +80,5 @@ class Projection(NamedTuple):
     """Idempotent statements that create those tables."""
     is_small: bool = False
     """A value takes little to read and to keep, so a search loads many at once."""
+    rank: Callable[[bool, int, int], Awaitable[Ranking]] | None = None
+    """For values that are numbers or None: given whether the order descends, a length and a revision."""

@@ -94,6 +94,14 @@ class View:
             await self.run(cells.mark_complete)
         self.complete[projection.name] = projection
 
+    async def count_unloaded(self, projection: Projection) -> int:
+        """Return the number of members in the partitions for which `load` has never completed a projection."""
+        query = (
+            f"SELECT total(size) FROM partitions WHERE id IN {listed(self._partitions)} AND id NOT IN"
+            f" (SELECT partition FROM projections WHERE projection = {id_of(projection)} AND revision > 0)"
+        )
+        return int(await self.run(lambda connection: scalar(connection, query)))
+
     async def values(self, projection: Projection, entries: Sequence[Entry]) -> list[Any]:
         """Return the value of each entry."""
         found: dict[int, Any] = {}

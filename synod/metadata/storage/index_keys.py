@@ -66,6 +66,12 @@ def rank_of(value: float) -> int:
     return bits ^ 0xFFFF_FFFF_FFFF_FFFF if bits >> 63 else bits | 1 << 63
 
 
+def number_of(rank: int) -> float:
+    """Reverse `rank_of`."""
+    bits = rank ^ 1 << 63 if rank >> 63 else rank ^ 0xFFFF_FFFF_FFFF_FFFF
+    return float(struct.unpack(">d", bits.to_bytes(8))[0])
+
+
 def number_key(prefix: bytes, rank: int) -> bytes:
     """Like `Index.value_key`, given `Index.numbers` and the result of `rank_of`."""
     return prefix + b"%016x" % rank

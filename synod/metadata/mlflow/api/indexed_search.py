@@ -11,6 +11,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from synod.metadata.index.definitions import Entry, Projection
+from synod.metadata.index.leaders import leaders_first
 from synod.metadata.index.scans import FEW_ENTRIES
 from synod.metadata.index.view import View
 from synod.metadata.mlflow.api.paging import SortKey, decode_token, position_after, sort_items, token_after
@@ -43,13 +44,7 @@ async def search_page(
         residual: a further filter, which keeps the order. It sees the candidates only until the page is full.
     """
     keys: list[SortKey[tuple[Any, ...]]] = [(itemgetter(at), descending) for at, (_, descending) in enumerate(orders)]
-    batches = view.scan(
-        orders[0][0],
-        descending=orders[0][1],
-        start=decode_token(token, len(keys))[0] if token else ...,
-        bounds=[(projection, ranges) for projection, each in conditions if (ranges := rank_ranges(each))],
-        count=count + count // 8 + 2,
-    )
+    batches = _scan(view, conditions, orders, count + count // 8 + 2, token)
     if among is not None:
         batches = _restrict(batches, set(among))
     page: list[tuple[Any, ...]] = []
@@ -68,6 +63,22 @@ async def search_page(
                     return [row[-1] for row in page[:count]], token_after(page[count - 1], keys)
     view.unlock()
     return [row[-1] for row in page], None
+
+
+def _scan(
+    view: View,
+    conditions: Sequence[tuple[Projection, Condition]],
+    orders: Sequence[tuple[Projection, bool]],
+    count: int,
+    token: str | None,
+) -> AsyncGenerator[list[Entry], None]:
+    """Return the candidates in batches, like `View.scan`."""
+    (order, descending), start = orders[0], decode_token(token, len(orders))[0] if token else ...
+    bounds = [(projection, ranges) for projection, each in conditions if (ranges := rank_ranges(each))]
+    batches = view.scan(order, descending=descending, start=start, bounds=bounds, count=count)
+    if token:
+        return batches
+    return leaders_first(view, order, batches, bounds=[each for each, _ in bounds], descending=descending, count=count)
 
 
 async def _restrict(batches: AsyncGenerator[list[Entry], None], among: set[Entry]) -> AsyncGenerator[list[Entry], None]:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
+from replica.kv.operations import Range, prefix_end
 from synod.metadata.backend import Backend
-from synod.metadata.index.definitions import Aspect, Cell, Projection
-from synod.metadata.metrics.summaries import latest_points
+from synod.metadata.index.definitions import Aspect, Cell, Projection, Ranking
+from synod.metadata.metrics.summaries import latest_points, statistic_index
 from synod.metadata.mlflow.api import mapping
 from synod.metadata.mlflow.api.entities import Metric, Run
 from synod.metadata.mlflow.api.filters import ATTRIBUTE
@@ -20,6 +22,7 @@ from synod.metadata.objects.params import decode_param
 from synod.metadata.objects.spellings import format_param
 from synod.metadata.query.syntax import Field
 from synod.metadata.runs.lifecycle.experiments import read_experiments_of_all
+from synod.metadata.storage.index_keys import Index, number_of, parse_numbers
 from synod.metadata.storage.keys import EdgeCode, trailing_id
 
 _ATTRIBUTE_ASPECTS: Final = {"status": (Aspect.LIVENESS,), "artifact_uri": (Aspect.EDGES,)}
@@ -45,7 +48,8 @@ class RunProjections:
                 name, (Aspect.OBJECT, *_ATTRIBUTE_ASPECTS.get(key, ())), partial(self._load_attribute, key)
             )
         if field.entity == "metric":
-            return Projection(name, (Aspect.METRICS,), partial(self._load_metric, key), is_small=True)
+            load, rank = partial(self._load_metric, key), partial(self._rank_metric, key)
+            return Projection(name, (Aspect.METRICS,), load, is_small=True, rank=rank)
         if field.entity == "param":
             return Projection(name, (Aspect.PARAMS, Aspect.TAGS), partial(self._load_param, key))
         if field.entity == "dataset":
@@ -81,6 +85,26 @@ class RunProjections:
     async def _load_metric(self, name: str, ids: Sequence[int], revision: int) -> list[float | None]:
         summaries = await self._backend.summaries.read(ids, [name], revision)
         return [latest_points(items)[name].value if items else None for items in summaries]
+
+    async def _rank_metric(self, name: str, descending: bool, length: int, revision: int) -> Ranking:
+        """Read the store's index of last values, which has the latest too. It misses only the runs with a tail."""
+        numbers = [each.number for each in await self._backend.types.types_at(revision, "execution")]
+        prefixes = [Index(self._keys.value_index(each, statistic_index("last", name)), 32).numbers for each in numbers]
+        spans = [Range(each, prefix_end(each), length, descending, True, revision=revision) for each in prefixes]
+        (tails,), pages = await asyncio.gather(
+            self._db.fetch_pages([Range(self._keys.tails, prefix_end(self._keys.tails), length, revision=revision)]),
+            self._db.fetch_pages(spans),
+        )
+        if tails.more:
+            return Ranking([], [])
+        ranked: list[tuple[int, int]] = []
+        for prefix, page in zip(prefixes, pages, strict=True):
+            ranked += zip(*parse_numbers(prefix, page.items), strict=True)
+        ranked.sort(reverse=descending)
+        # Up to the length of a page that was cut, no type's entries are missing.
+        complete = min([length, *(len(page.items) for page in pages if page.more)])
+        unranked = [trailing_id(item.key) for item in tails.items]
+        return Ranking([(number_of(rank), run) for rank, run in ranked[:complete]], unranked)
 
     async def _load_param(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
         items = await self._db.fetch_all([self._keys.param(each, name) for each in ids], revision)

@@ -6,8 +6,8 @@ import random
 import pytest
 
 from replica.client import Put
-from synod.metadata.index import scans
-from synod.metadata.mlflow.api import MlflowError
+from synod.metadata.index import leaders, scans
+from synod.metadata.mlflow.api import MlflowError, MlflowStore
 from synod.metadata.mlflow.api.entities import Metric, Pair
 from synod.metadata.mlflow.api.filters import parse_filter, parse_order_by
 from synod.metadata.mlflow.api.paging import paginate
@@ -200,3 +200,35 @@ async def test_the_default_experiment_is_older_than_the_one_that_stores_it(mlflo
     await mlflow.experiments.create("first")
     experiments, _ = await mlflow.experiments.search("", [], "ALL", 5, None)
     assert [experiment.name for experiment in experiments] == ["first", "Default"]
+
+
+@pytest.mark.parametrize("ranked_max", [12, 100])
+async def test_a_first_search_by_a_metric_reads_only_the_leading_runs(mlflow, monkeypatch, ranked_max):
+    monkeypatch.setattr(leaders, "ENTRIES_MIN", 1)
+    monkeypatch.setattr(leaders, "RANKED_MAX", ranked_max)
+    rng, experiments, run_ids = random.Random(ranked_max), ["0", await mlflow.experiments.create("other")], []
+
+    async def log(run_id, time_ms):
+        value = rng.choice([*range(-15, 15), -0.0, 0.5, "NaN", "Infinity"])
+        await mlflow.logger.log_batch(run_id, [Metric("m", value, time_ms, 0)], tags=[Pair("t", rng.choice("ab"))])
+
+    async def search_first(source, order_by):
+        fresh = MlflowStore(mlflow.metadata, mlflow.artifacts)
+        page, token = await fresh.search.search(["0"], source, order_by=order_by, max_results=3)
+        following, _ = await fresh.search.search(["0"], source, order_by=order_by, max_results=3, token=token)
+        return page + following if token else page
+
+    for number in range(80):
+        run_ids.append((await mlflow.runs.create(experiments[number % 4 == 0], start_time=number % 3)).info.run_id)
+        for _ in range(number % 9 and 2):  # the latest point need not be the last
+            await log(run_ids[-1], rng.randrange(9))
+    await mlflow.metadata.backend.merger.merge_all()
+    await mlflow.search.search(["0"], order_by=["metrics.m DESC"], max_results=2)
+    assert mlflow.index.statistics.search_loads < 50
+    for unmerged in (0, 8, 20):
+        for run_id in rng.sample(run_ids, unmerged):
+            await log(run_id, 10 + unmerged)
+        runs, _ = await mlflow.search.search(["0"])
+        for source in ("", "tags.t = 'a'", "metrics.m > 9", "metrics.m < -13"):
+            for order_by in (["metrics.m"], ["metrics.m DESC", "tags.t"], ["metrics.absent"]):
+                assert await search_first(source, order_by) == expected(runs, source, order_by)[:6], (source, order_by)
