@@ -41,11 +41,15 @@ from synod.metadata.runs.attempts.records import read_attempts
 from synod.metadata.runs.lifecycle.belongings import Belonging, BelongingsReader, Operation, classify_output, takes
 from synod.metadata.runs.lifecycle.experiments import experiments_among
 from synod.metadata.runs.lifecycle.moves import read_following_children, read_intents
+from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_number
 from synod.metadata.storage.trace_keys import TraceKeys
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 Refuse: TypeAlias = Literal["nothing", "models", "outputs"]
+
+RUNS_IN_FLIGHT: Final = 128
+"""A replica answers the reads that arrive together in one iteration of its loop."""
 
 _EXPERIMENT_TYPES: Final = frozenset({FILE_TYPE, LOGGED_MODEL_TYPE, DATASET_REFERENCE_TYPE})
 
@@ -447,7 +451,7 @@ class Planner:
             attempts = await read_attempts(self._backend, run.id, revision)
             return await is_resumed_since_deletion(self._backend.db, run, attempts, revision)
 
-        resumed = await asyncio.gather(*map(find_resume, marked))
+        resumed = await map_concurrently(find_resume, marked, RUNS_IN_FLIGHT)
         for run, is_resumed in zip(marked, resumed, strict=True):
             self._nodes[run.id].trained_since_deletion = is_resumed
         running = [self._nodes[run.id] for run in runs if run.state == RUNNING]

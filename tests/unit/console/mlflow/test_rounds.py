@@ -9,6 +9,7 @@ import pytest
 
 from synod.metadata import AsyncMetadata
 from synod.metadata.assets.stages import STAGES
+from synod.metadata.maintenance.space import planner
 from synod.metadata.mlflow.api import MlflowStore
 from synod.metadata.mlflow.importer.job import ImportJob
 from synod.metadata.model import MODEL_STAGE_TAG
@@ -341,3 +342,21 @@ async def test_the_first_search_of_versions_reads_each_once_and_in_ranges(site, 
     assert len(response.json()["model_versions"]) == 30
     assert costs[2].requests == costs[1].requests
     assert costs[2].records - costs[1].records == 4 * 20  # a version's number, its object, and its tag in two scans
+
+
+async def test_gc_examines_a_bounded_number_of_runs_at_once(site, monkeypatch):
+    for _ in range(5):
+        await site.mlflow.runs.delete(await site.mlflow.runs.identify((await site.mlflow.runs.create("0")).info.run_id))
+    reading, counts, read = set(), [], planner.read_attempts
+
+    async def count_reads(backend, run, revision):
+        reading.add(run)
+        counts.append(len(reading))
+        await asyncio.sleep(0)
+        reading.remove(run)
+        return await read(backend, run, revision)
+
+    monkeypatch.setattr(planner, "RUNS_IN_FLIGHT", 2)
+    monkeypatch.setattr(planner, "read_attempts", count_reads)
+    await site.md.gc(grace_s=0)
+    assert max(counts) == 2
