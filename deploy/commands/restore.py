@@ -146,13 +146,7 @@ def restore(
             security = node.security
             protected = bool(security.tokens or security.client.authority) or awaits_authentication(security)
             _report(restored, f"replica {node.replica}", protected=protected)
-            if restored.config.cluster == node.cluster and restored.previous is not None:
-                click.echo(
-                    "Warning: the previous data has the same identity, so its clients will not notice the restore: "
-                    "if that cluster ever ran, restore every member again with a new --label",
-                    err=True,
-                )
-            elif not label and len(node.members) > 1:
+            if not label and len(node.members) > 1:
                 click.echo("if a cluster of this name has run before, restore every member again with a new --label")
             click.echo("start the replicas once every member is restored and has printed this cluster name")
         else:

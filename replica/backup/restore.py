@@ -27,10 +27,10 @@ from replica.node.config import NodeConfig
 from replica.node.errors import NodeFailure
 from replica.node.seeding import BackupFile, Seed
 from replica.node.startup import format_seeded
-from replica.storage.data_directory import creating, is_formatted, restored_name, staging_path
+from replica.storage.data_directory import creating, is_formatted, read_identity, restored_name, staging_path
 from replica.storage.disk.files import make_directory, remove_tree, sync_directory
 from replica.storage.errors import StorageError
-from replica.storage.inspection import shared_lock
+from replica.storage.inspection import inspect_directory, shared_lock
 from replica.storage.quorum_loss import default_revision_gap
 from replica.storage.snapshots.backup import BackupError
 
@@ -84,6 +84,7 @@ def restore_replica(
         backup = BackupFile(file)
         footer = backup.verify()
         cluster = _derive_identity(backup, config, label)
+        _require_unused_identity(data, cluster)
         config = msgspec.structs.replace(config, cluster=cluster, data=str(data), bootstrap=True, join=False)
         gap = default_revision_gap(backup.revision, backup.header.created) if revision_gap is None else revision_gap
         seed = Seed(backup, cluster, spec, gap, propose_gap=len(config.members) > 1)
@@ -116,6 +117,21 @@ def _derive_identity(backup: BackupFile, config: NodeConfig, label: str) -> str:
     members = sorted((member.replica, label or member.peer) for member in config.members)
     inputs = msgspec.msgpack.encode((backup.header, backup.verify().digest, members))
     return restored_name(config.cluster, hashlib.sha256(inputs).hexdigest())
+
+
+def _require_unused_identity(data: Path, cluster: str) -> None:
+    """Refuse to replace a replica that has run under the new identity: its clients would not notice the lost writes."""
+    try:
+        if not is_formatted(data) or read_identity(data).cluster != cluster:
+            return
+    except StorageError:  # damage is a reason to restore
+        return
+    log = inspect_directory(data).log
+    if log.incarnation or log.problem:
+        raise BackupError(
+            f"{data}: has run since it was restored from this backup, and its clients would not notice a second "
+            "restore; nothing was restored. Restore every member with the same new --label"
+        )
 
 
 def _write(config: NodeConfig, seed: Seed, command: str, *, replace: bool) -> Path | None:

@@ -3,8 +3,9 @@
 The marker is the first thing that the command writes and the last that it removes, so its removal is the commit point.
 Whatever would use a marked directory refuses it. So nothing has ever run on one, and a repeat may start over.
 
-The file holds one line: the ``synod`` command to repeat. A kill may leave it empty, and a power cut filled with zeros.
-A file of that name with any other content is the user's, and marks nothing.
+The file holds one line: the ``synod`` command to repeat. A file of that name with any other content is the user's, and
+marks nothing. A kill may leave a new marker *blank*, which is empty or filled with zeros, but only before the command
+has changed anything. So a blank one marks only a directory that holds nothing else.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,16 +31,29 @@ def is_unfinished(directory: Path) -> bool:
     return _read_command(directory) is not None
 
 
-def _read_command(directory: Path) -> str | None:
-    """Return the command that has marked a directory; an empty string if it is unknown, None without a marker."""
+def has_blank_marker(directory: Path) -> bool:
+    """Return True if a directory has a file of the marker's name without content."""
+    with suppress(OSError):
+        return _read_line(directory) == ""
+    return False
+
+
+def _read_line(directory: Path) -> str | None:
     if not os.path.isfile(directory / MARKER):
         return None
+    with (directory / MARKER).open("rb") as file:
+        return file.readline(_LINE_BYTES_MAX).decode(errors="replace").strip("\0")
+
+
+def _read_command(directory: Path) -> str | None:
+    """Return the command that has marked a directory; an empty string if it is unknown, None without a marker."""
     try:
-        with (directory / MARKER).open("rb") as file:
-            command = file.readline(_LINE_BYTES_MAX).decode(errors="replace").strip("\0")
+        line = _read_line(directory)
+        if line == "" and os.listdir(directory) == [MARKER]:
+            return ""
     except OSError:
         return ""
-    return command.strip() if not command or command.startswith("synod ") else None
+    return line.strip() if line and line.startswith("synod ") else None
 
 
 def describe_unfinished(directory: Path) -> str:
@@ -68,8 +82,8 @@ def marked_unfinished(directory: Path, command: str, *, moved_to: Path | None = 
             is_busy = True
         if is_busy:
             raise OSError(errno.EBUSY, "another command is writing it", str(directory))
-        os.ftruncate(descriptor, 0)
-        os.write(descriptor, f"{' '.join(command.splitlines())}\n".encode(errors="replace"))
+        # Truncating first would leave an earlier command's marker blank, and its directory unmarked, after a kill.
+        os.ftruncate(descriptor, os.write(descriptor, f"{' '.join(command.splitlines())}\n".encode(errors="replace")))
         flush(descriptor)
         flush_directory(directory)
         yield

@@ -53,7 +53,7 @@ from typing import Final, Self
 
 import msgspec
 
-from replica.files.unfinished import describe_unfinished, is_unfinished, marked_unfinished
+from replica.files.unfinished import MARKER, describe_unfinished, has_blank_marker, is_unfinished, marked_unfinished
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock, DirectoryOwned
 
 from .disk.files import FILE_MODE, make_directory, remove_tree, sync_directory, write_file
@@ -225,7 +225,8 @@ def _require_empty(path: Path) -> None:
             f"{path}: is already formatted; start the replica on it as it is, or choose an empty directory"
         )
     if path.is_dir() and not ((path / "FORMAT.new").is_file() or is_unfinished(path)):
-        found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
+        harmless = _HARMLESS | {MARKER} if has_blank_marker(path) else _HARMLESS
+        found = sorted(entry.name for entry in path.iterdir() if entry.name not in harmless)
         found = [name for name in found if name != "LOCK" and name.partition(".")[0] != OWNER_FILE]
         if found:
             raise AlreadyFormatted(

@@ -21,6 +21,7 @@ from replica.kv.operations import KeyValue
 from replica.node.clients.access import hash_token
 from replica.node.seeding import Seed
 from replica.storage.data_directory import read_identity
+from replica.storage.recovery import open_storage
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, BackupWriter, write_backup
 from synod.metadata.tracking.local import LocalPort
 from tests.integration.deploy.restore_support import synod
@@ -85,11 +86,15 @@ def test_the_local_store_is_not_restored_unasked():
     assert sorted(Path("home").rglob("*")) == before
 
 
-def test_a_second_restore_with_the_same_identity_is_pointed_out():
+def test_a_second_restore_needs_another_identity_once_the_first_has_run():
     restore = "restore backup -c 1.toml --replace --set members=1=h:1,2=h:2"
-    assert "--label" not in synod(restore).stderr
-    assert "--label" in synod(restore).stderr
-    assert "--label" not in synod(f"{restore} --label second").stderr
+    synod(restore)
+    synod(restore)
+    open_storage(Path("lib/1"), cluster=read_identity(Path("lib/1")).cluster, replica=1).close()
+    before = sorted(Path("lib").iterdir())
+    assert "--label" in synod(restore, 1).stderr
+    assert sorted(Path("lib").iterdir()) == before
+    assert "--label" not in synod(f"{restore} --label second").output
 
 
 def test_a_restore_without_previous_data_cannot_notice_an_earlier_one_and_says_so():
@@ -158,12 +163,22 @@ def test_roots_repeat_leaves_the_files_to_the_service_user_too(monkeypatch, was_
     assert {path.stat().st_uid for path in Path("lib").rglob("*")} == {1234}
 
 
-def test_a_wipe_spares_a_directory_with_a_users_file_of_the_markers_name():
-    Path(MARKER).write_text("chapter 3\n")
+@pytest.mark.parametrize("content", ["chapter 3\n", "", "\n"])
+def test_a_wipe_spares_a_directory_with_a_users_file_of_the_markers_name(content):
+    Path(MARKER).write_text(content)
     synod("cluster down --wipe --folder .", 1)
     synod("restore backup --folder . --base-port 0", 1)
     synod("restore backup -c 1.toml --set data=.", 1)
-    assert (Path("1.toml").exists(), Path(MARKER).read_text()) == (True, "chapter 3\n")
+    assert (Path("1.toml").exists(), Path(MARKER).read_text()) == (True, content)
+
+
+@pytest.mark.parametrize(("target", "others"), [("--folder lib/1 --base-port 0", []), ("-c 1.toml", ["lost+found"])])
+def test_a_restore_that_was_killed_before_it_filled_its_marker_can_be_repeated(target, others):
+    Path("lib/1").mkdir(parents=True)
+    for name in (MARKER, *others):
+        Path("lib/1", name).touch()
+    synod(f"restore backup {target}")
+    assert not Path("lib/1", MARKER).exists()
 
 
 def test_the_timers_command_keeps_the_last_backups_and_a_reader_gets_only_keys(tmp_path):
@@ -248,7 +263,7 @@ def test_a_repeated_restore_of_a_cluster_replaces_only_its_own_files():
     with marked_unfinished(Path("new"), "synod another"):
         assert "another command is writing it" in synod(command, 1).stderr
         assert Path("new/replica-2").exists()
-    Path("new/UNFINISHED").touch()
+    Path("new/UNFINISHED").write_text(f"synod {command}\n")
     synod("restore backup --folder new --replicas 1 --base-port 0")
     left = {path.name for path in Path("new").iterdir()}
     assert left == {"cluster.json", "endpoints", "replica-1", "notes.txt"}
