@@ -304,7 +304,9 @@ def _subject_of(suite: Suite) -> object:
     show_default=True,
     help="Arrival process of an open loop.",
 )
-@click.option("--saturate", is_flag=True, help="Increase the load until throughput stops growing.")
+@click.option(
+    "--saturate", is_flag=True, help="Increase the load, from --rate if given, until throughput stops growing."
+)
 @click.option("--warm-up", "warm_up_s", type=Duration(), default=1.0, show_default=True, help="Warm-up time.")
 @click.option("--processes", type=int, default=1, show_default=True, help="Generator processes in each region.")
 @click.option("--pinned", is_flag=True, help="Keep each generator at one replica, instead of all equally near ones.")
@@ -369,11 +371,9 @@ def _check_overridden_options(suite: Suite, declared: Sequence[TargetEntry] = ()
     context = click.get_current_context()
     given = [name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE]
     try:
-        applicability.reject_overridden(suite, given)
+        applicability.reject_overridden(suite, given, declared)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
-    for warning in applicability.option_warnings(suite, given, declared):
-        click.echo(f"warning: {warning}", err=True)
 
 
 def _suite_from_options(options: dict[str, Any]) -> Suite:
@@ -394,7 +394,9 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
         load |= {"in_flight": counts[0]}
         sweep = {"axis": "load.in_flight", "values": counts}
     if options["saturate"]:
-        load["saturation"] = {"first": 100.0, "last": 1_000_000.0} if options["rate"] else {}
+        if options["rate"] and len(rates) > 1:
+            raise SuiteError("--saturate begins at --rate, and chooses the later loads: give one rate")
+        load["saturation"] = {"first": rates[0], "last": max(rates[0], 1_000_000.0)} if options["rate"] else {}
         sweep = None
     is_sample_given = click.get_current_context().get_parameter_source("sample") is not ParameterSource.DEFAULT
     experiment: dict[str, Any] = {

@@ -201,6 +201,9 @@ def remarks(view: ExperimentView) -> list[str]:
         "No steady state, so a longer warm-up may change the result": [
             wording.drift(point) for point in ranked if point.drift and not point.falls_behind
         ],
+        "Compare these by their ratios, because their means cover different sittings": [
+            wording.name(label) for label in view.labels if view.sittings_differ
+        ],
     }
     return [f"{title}: {'; '.join(dict.fromkeys(items))}." for title, items in lists.items() if items]
 

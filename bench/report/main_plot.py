@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from matplotlib.patches import Patch
+from msgspec.structs import replace
 
 from bench.report import plots
 from bench.report.axes import WIDTH, set_headline, use_plain_ticks
@@ -89,15 +90,28 @@ def _groups(
     """Group the figures by the value of the axis. With only one value, group them by the clients' region."""
     groups: dict[str, list[tuple[PointView, float]]] = {}
     is_swept = len(view.values) > 1
-    for point in (point for value in view.values for point in view.points if point.value == value and point.usable):
+    for point, suffix in _comparable_points(view):
         overall = max(map(metric.of, point.usable)) if metric == LONGEST_WAIT else mean_of(point, metric)
         if is_swept or not lost_regions(view.points):
-            groups.setdefault(str(point.value) if is_swept else ALL_CLIENTS, []).append((point, overall))
+            groups.setdefault(f"{point.value if is_swept else ALL_CLIENTS}{suffix}", []).append((point, overall))
         if view.wide_area and by_region is not None and not is_swept:
             figures = by_region(point)
             for region in filter(figures.__contains__, view.region_names):
-                groups.setdefault(f"in {region_title(region, view.points)}", []).append((point, figures[region]))
+                title = f"in {region_title(region, view.points)}{suffix}"
+                groups.setdefault(title, []).append((point, figures[region]))
     return groups
+
+
+def _comparable_points(view: ExperimentView) -> Iterator[tuple[PointView, str]]:
+    """Yield the points with a suffix for their group's name. Bars share a group only if they ran side by side."""
+    points = [point for value in view.values for point in view.points if point.value == value and point.usable]
+    if not view.sittings_differ:
+        yield from ((point, "") for point in points)
+        return
+    for sitting in sorted({each for point in points for each in point.sittings}):
+        for point in points:
+            if runs := [run for run in point.usable if run.sitting == sitting]:
+                yield replace(point, runs=runs), f", sitting {sitting + 1}"
 
 
 def _draw_bars(view: ExperimentView, palette: Palette, panels: Sequence[_Panel]) -> Any:

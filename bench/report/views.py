@@ -319,6 +319,11 @@ class PointView(msgspec.Struct, kw_only=True):
         return any(run.cores_of_others >= BACKGROUND_CORES_MIN for run in self.usable)
 
     @property
+    def sittings(self) -> list[int]:
+        """The sittings that have usable runs, in order (`bench.results.sittings`)."""
+        return sorted({run.sitting for run in self.usable})
+
+    @property
     def has_added_runs(self) -> bool:
         """True if runs were added after the results had been seen."""
         return any(run.sitting for run in self.usable)
@@ -589,6 +594,11 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         """The target that ratios refer to: the suite's, else a system other than Synod, else the first."""
         first_sitting = min(run.sitting for run in self.runs)
         return choose_baseline([run.deployment for run in self.runs if run.sitting == first_sitting], self.against)
+
+    @property
+    def sittings_differ(self) -> bool:
+        """True if some targets ran in sittings in which others did not, so that their means are not comparable."""
+        return len({tuple(point.sittings) for point in self.points if point.usable}) > 1
 
     def ratio_to_baseline(self, point: PointView, of: str = "throughput") -> Estimate | None:
         """Return the paired ratio of throughput or mean latency to the baseline's, or None if not comparable."""

@@ -1,4 +1,4 @@
-"""Refuses, or warns of, settings and options that would have no effect on a benchmark.
+"""Refuses settings and options that would have no effect on a benchmark.
 
 An experiment's tuning, such as ``batch_max``, is for those of its targets that have the setting, so that one experiment
 can compare a tuned Synod with etcd. Its conditions, such as the topology, hold for all targets (`Target.refusal`).
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-from bench.suites.config import ClusterShape, Experiment, Load, Suite, SuiteError, TargetEntry
+from bench.suites.config import ClusterShape, Experiment, Suite, SuiteError, TargetEntry
 from bench.targets import Target, TargetError, find_target
 from bench.workloads.config import load_workload
 
@@ -61,40 +61,29 @@ def require_one_topology(suite: Suite) -> None:
             )
 
 
-def reject_overridden(suite: Suite, given: Collection[str]) -> None:
-    """Raise `SuiteError` for a parameter on the command line that another one, or the suite, overrides in every run."""
+def reject_overridden(suite: Suite, given: Collection[str], declared: Sequence[TargetEntry] = ()) -> None:
+    """Raise `SuiteError` for a parameter on the command line that another one, or the suite, overrides."""
     if "arrivals" in given and "rate" not in given:
         raise SuiteError("--arrivals has no effect without --rate")
     if "batch_max" in given and "no_batching" in given:
         raise SuiteError("--batch-max has no effect with --no-batching")
     if "saturate" in given and "in_flight" in given and "rate" not in given:
         raise SuiteError("--saturate chooses the loads, so --in-flight has no effect")
-    if "seconds" in given and all(map(_is_trace, suite.experiments)):
+    if "seconds" in given and any(map(_is_trace, suite.experiments)):
         raise SuiteError("--seconds has no effect on a trace, which is replayed whole")
     if "protocols" in given and any(entry.target == "gateway" for entry in suite.targets):
         raise SuiteError(
             "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"
         )
-    runs = [(each, entry) for each in suite.experiments for entry in targets_of(each, suite.targets)]
-    for name in sorted(given):
-        reasons = [next(_overridden_options(experiment, [entry], [name]), "") for experiment, entry in runs]
-        if reasons and all(reasons):
-            raise SuiteError(f"{reasons[0]}, and has no effect on any other")
-
-
-def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[TargetEntry] = ()) -> Iterator[str]:
-    """Yield a warning for each parameter on the command line that has only a part of its effect."""
-    if "saturate" in given and "rate" in given:  # it still selects the open loop
-        yield "--saturate chooses the loads, and ignores the values of --rate"
     is_simulated = {entry.target for entry in declared} & {"synod", "simulated"} == {"simulated"}
     if "protocols" in given and "targets" not in given and is_simulated:
-        yield "--protocol runs real processes, although the suite's targets are simulated: add --target simulated"
+        raise SuiteError(
+            "the suite's targets are simulated: to --protocol, add --target simulated, or --target synod for real "
+            "processes"
+        )
     for experiment in suite.experiments:
-        # Planning warns of any other duration, but cannot tell the default from an option with that value.
-        has_default_seconds = "seconds" in given and experiment.load.seconds == Load().seconds
-        if has_default_seconds and _is_trace(experiment):
-            yield "--seconds has no effect on a trace, which is replayed whole"
-        yield from _overridden_options(experiment, targets_of(experiment, suite.targets), given)
+        for reason in _overridden_options(experiment, targets_of(experiment, suite.targets), given):
+            raise SuiteError(f"{reason}: select other experiments with --only, or edit the suite")
 
 
 def _is_trace(experiment: Experiment) -> bool:

@@ -363,7 +363,7 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
             repetition=repetition,
             seed=(seed << 20) ^ crc32(f"{experiment.name}|{value}|{repetition}".encode()),
             regions=regions,
-            trace_notes=() if trace is None else tuple(describe_replay(trace, experiment.load, regions)),
+            trace_notes=() if trace is None else tuple(describe_replay(trace, regions)),
             partial_trace=trace is not None and bool(trace.index().omissions),
         )
         _check_sharing(plan)

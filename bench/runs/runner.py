@@ -41,18 +41,19 @@ from bench.runs.inputs import (
     input_digests_by_run,
     module_digests,
 )
+from bench.runs.load_checks import require_effective_loads
 from bench.runs.planning import Plan, SuitePlan
 from bench.runs.progress import ProgressListener
 from bench.runs.resumption import require_resumable
 from bench.runs.single_run import measure
-from bench.suites.config import Load, Suite, SuiteError
+from bench.suites.config import Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
 from bench.targets import Target, TargetError, find_target
-from bench.workloads.config import Distribution, WorkloadError
+from bench.workloads.config import WorkloadError
 from deploy import ClusterError
 from deploy.administration import admin
 from deploy.configuration.hosts import HostsError
-from deploy.emulation.topology import Link, TopologyError, load_topology
+from deploy.emulation.topology import TopologyError
 from deploy.local_cluster.leftovers import remove_leftovers
 from replica.client import SynodError
 from replica.system.children import python_command
@@ -134,7 +135,8 @@ async def run_plans(suite: Suite, planned: SuitePlan, settings: Settings, progre
 
 
 def _check_plans(plans: list[Plan]) -> None:
-    """Validate all faults and deployments before anything starts."""
+    """Validate all loads, faults and deployments before anything starts."""
+    require_effective_loads(plans)
     deployments: dict[str, Plan] = {}
     for plan in plans:
         try:
@@ -167,43 +169,6 @@ def _fault_warnings(plans: list[Plan]) -> list[str]:
                     f"ends at {plan.load.warm_up_s + plan.load.seconds:g} s"
                 ] = None
     return list(result)
-
-
-def _load_warnings(plans: list[Plan]) -> list[str]:
-    """Return a warning for each valid setting that probably does not give the intended load."""
-    result = []
-    for plan in plans:
-        name, keys = plan.experiment.name, plan.workload.distribution
-        result += [f"{name}: {note}" for note in plan.trace_notes]
-        if plan.load.loop == "open" and not plan.workload.calls and plan.load.in_flight != Load().in_flight:
-            result.append(f"{name}: in_flight has no effect with a rate: an open loop does not wait for responses")
-        load = plan.experiment.load
-        has_rate = load.explicit_rate or load.rate != Load().rate or plan.point.axis == "load.rate"
-        if plan.load.loop == "closed" and plan.point.axis != "load.loop":
-            ignored = ["rate"] * has_rate + ["arrivals"] * (plan.load.arrivals != Load().arrivals)
-            result += [f'{name}: {field} has no effect in a closed loop: set load.loop = "open"' for field in ignored]
-        if keys.kind == "uniform" and keys != Distribution():
-            result.append(f"{name}: the keys are uniform: the distribution's parameters need another distribution.kind")
-        if keys.kind == "normal" and max(keys.mean, keys.deviation) > 1:
-            result.append(f"{name}: distribution.mean and deviation are fractions of the key space: divide by keys")
-        result += _topology_warnings(plan)
-    return list(dict.fromkeys(result))
-
-
-def _topology_warnings(plan: Plan) -> list[str]:
-    """Return a warning if the topology has defaults for the links between regions, but only one region."""
-    if not plan.shape.topology:
-        return []
-    topology = load_topology(plan.shape.topology)
-    region, *others = topology.regions.names
-    if others or topology.link == Link():
-        return []
-    return [
-        (
-            f"{plan.experiment.name}: the topology's [link] has no effect, because it applies only between regions: "
-            f'for the links within {region}, use [links."{region}.{region}"]'
-        )
-    ]
 
 
 class _SuiteRunner:
@@ -283,7 +248,8 @@ class _SuiteRunner:
         ceilings = missing_ceilings(waiting, self._manifest.ceilings) if self._settings.ceilings else []
         for skip in self._manifest.skipped:
             self._progress.message(f"skipped: {skip.experiment}, {skip.label}: {skip.reason}")
-        for remark in _fault_warnings(waiting) + _load_warnings(waiting):
+        replays = dict.fromkeys(f"{plan.experiment.name}: {note}" for plan in waiting for note in plan.trace_notes)
+        for remark in (*_fault_warnings(waiting), *replays):
             self._progress.message(remark)
         self._progress.planned(self._plans, len(ceilings), len(self._plans) - len(waiting))
         self._scratch = Path(tempfile.mkdtemp(prefix=".data-", dir=self._directory))

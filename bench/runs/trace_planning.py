@@ -67,8 +67,8 @@ def _client_regions(shape: ClusterShape) -> Sequence[str]:
         raise SuiteError(f"cluster.{error}") from None
 
 
-def describe_replay(trace: Trace, declared: Load, regions: Sequence[str]) -> Iterator[str]:
-    """Yield what a reader of the results must know. ``declared`` is the load that the suite asked for."""
+def describe_replay(trace: Trace, regions: Sequence[str]) -> Iterator[str]:
+    """Yield what a reader of the results must know."""
     index = trace.index()
     yield from index.omissions
     if index.kinds["add"]:
@@ -79,6 +79,3 @@ def describe_replay(trace: Trace, declared: Load, regions: Sequence[str]) -> Ite
         yield "the trace's regions have no effect without a topology"
     if not trace.tick_s and index.kinds.total() >= BURST_CALLS * index.distinct_times:
         yield "many calls of the trace have the same time, and are sent at once; trace.tick_s spreads them"
-    for field in ("rate", "arrivals", "seconds"):
-        if getattr(declared, field) != getattr(Load(), field):
-            yield f"load.{field} has no effect: the whole trace is replayed, at trace.speed times its own pace"

@@ -138,7 +138,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     pinned: bool = False
     """Each generator process uses only one of its equally near replicas, instead of all of them in turn."""
     explicit_rate: bool | None = None
-    """Whether ``rate`` was given, even at its default value. It is filled in if omitted, and only decides a warning."""
+    """Whether ``rate`` was given, even at its default value, which a closed loop refuses. Filled in if omitted."""
 
     def __post_init__(self) -> None:
         is_omitted = isinstance(self.rate, _OmittedFloat)

@@ -43,7 +43,6 @@ Without ``peer``, a link fault affects all links of the replica. Examples of the
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
@@ -65,7 +64,6 @@ __all__ = [
     "parse_scalar",
 ]
 
-logger: Final = logging.getLogger(__name__)
 
 Kind: TypeAlias = Literal[
     "kill",
@@ -274,15 +272,7 @@ def parse_fault(text: str) -> Fault:
         table["for_s"] = _seconds(result, "for")
     if result["amount"]:
         table |= _loss_or_delay(result)
-    fault = _convert(table, f"fault {text!r}")
-    if fault.loss and result["unit"] in {"ms", "s"}:
-        logger.warning(
-            "fault %r drops %g%% of the messages: a loss is a probability, so its unit is ignored. "
-            'For a duration, add "for 2s"',
-            text,
-            100 * fault.loss,
-        )
-    return fault
+    return _convert(table, f"fault {text!r}")
 
 
 def _seconds(words: re.Match[str], group: str) -> float:
@@ -290,9 +280,14 @@ def _seconds(words: re.Match[str], group: str) -> float:
 
 
 def _loss_or_delay(words: re.Match[str]) -> dict[str, float]:
-    """Return the field that a fault's amount sets. Raises `FaultError` for a delay in percent."""
+    """Return the field that a fault's amount sets. Raises `FaultError` for the wrong kind of unit."""
     amount, unit = _number("amount", words["amount"]), words["unit"]
     if words["kind"] == "flaky":
+        if unit in {"ms", "s"}:
+            raise FaultError(
+                f"fault {words.string!r}: loss: flaky needs a probability such as 20%, not {amount:g}{unit}; for a "
+                'duration, add "for 2s"'
+            )
         return {"loss": amount / (100 if unit == "%" else 1)}
     if unit == "%":
         raise FaultError(f"fault {words.string!r}: delay_ms: {amount:g}% is not a duration such as 50ms")

@@ -41,6 +41,7 @@ def mlflow_server(
     """Run a server on a free port, with its artifacts and log in ``directory``. No ``workers`` is MLflow's default."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
+    python = os.path.abspath(python) if os.sep in python else python  # the server runs in another directory
     command = [python, "-m", "mlflow", "server", "--backend-store-uri", database, "--port", str(port), *options]
     command += ["--workers", str(workers)] if workers else []
     log = directory / "mlflow.log"

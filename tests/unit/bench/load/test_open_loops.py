@@ -76,7 +76,7 @@ async def test_a_comparison_names_each_correction_since_0_8(tmp_path):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("rate", ['sweep = { axis = "load.rate", values = [20, 40] }', "load.rate = 1000"])
-def test_a_closed_loop_warns_of_its_rate_and_does_not_name_it(tmp_path, monkeypatch, rate):
+def test_a_closed_loop_refuses_a_rate_and_earlier_results_do_not_name_it(tmp_path, monkeypatch, rate):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mine.toml").write_text(
         'repetitions = 1\n[[targets]]\ntarget = "simulated"\n[[experiments]]\nname = "x"\ncluster.topology = "wan3"\n'
@@ -84,6 +84,9 @@ def test_a_closed_loop_warns_of_its_rate_and_does_not_name_it(tmp_path, monkeypa
     )
     output = CliRunner().invoke(bench, "suite mine.toml --no-report --into out", catch_exceptions=False).output
     assert 'rate has no effect in a closed loop: set load.loop = "open"' in output
+    assert not (tmp_path / "out").exists()
+    monkeypatch.setattr("bench.runs.runner.require_effective_loads", lambda _: None)  # as earlier releases ran it
+    output = CliRunner().invoke(bench, "suite mine.toml --no-report --into out", catch_exceptions=False).output
     assert "20 operations/s" not in output
     assert "offered load" not in output
     CliRunner().invoke(bench, "export out --csv out.csv", catch_exceptions=False)

@@ -80,10 +80,10 @@ def test_an_invalid_fault_is_rejected_by_field(text, named):
         parse_fault(text)
 
 
-@pytest.mark.parametrize(("amount", "loss", "share"), [("0.2s", 0.2, "20%"), ("1ms", 1, "100%"), ("0.2", 0.2, "")])
-def test_a_time_unit_on_a_loss_is_ignored_with_a_warning(caplog, amount, loss, share):
-    assert parse_fault(f"5s flaky 1 {amount}").loss == loss
-    assert f"drops {share} of the messages" in caplog.text if share else not caplog.text
+@pytest.mark.parametrize("amount", ["0.2s", "1ms"])
+def test_a_time_unit_on_a_loss_is_refused(amount):
+    with pytest.raises(FaultError, match="needs a probability"):
+        parse_fault(f"5s flaky 1 {amount}")
 
 
 def test_tables_and_text_can_be_mixed_and_are_sorted_by_time():

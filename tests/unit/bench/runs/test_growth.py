@@ -8,7 +8,8 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.report.combination import combine_results
-from bench.report.headlines import headline
+from bench.report.headlines import headline, remarks
+from bench.report.main_plot import ranking_plot
 from bench.report.plot_selection import palette_of
 from bench.report.plots_by_region import calls
 from bench.report.views import experiments_of
@@ -75,6 +76,10 @@ def test_a_machine_that_was_slower_in_the_second_sitting_changes_no_ratio(tmp_pa
     [view] = experiments_of(read_results(write_results(tmp_path, runs)))
     assert [view.ratio_to_baseline(point).mean for point in view.points[1:]] == [old_rate / 100, 2.0]
     assert headline(view) == sentence
+    [axes] = ranking_plot(view, palette_of([view])).draw().axes
+    assert [bar.get_height() for bar in axes.patches] == [100, old_rate, 10, 20]
+    assert [label.get_text()[-9:] for label in axes.get_xticklabels()] == ["sitting 1", "sitting 2"]
+    assert "Compare these by their ratios" in remarks(view)[-1]
     assert (
         "never ran side by side"
         in CliRunner().invoke(bench, ["compare", f"{tmp_path}:old", f"{tmp_path}:new", "--json"]).output

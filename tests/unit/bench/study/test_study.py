@@ -9,8 +9,8 @@ from click.testing import CliRunner
 
 from bench.report import experiments_of
 from bench.results import Manifest, Resources, ResultSet, RunResult, read_results
+from bench.runs.load_checks import require_effective_loads
 from bench.runs.planning import plan_suite
-from bench.runs.runner import _load_warnings
 from bench.study.cli import study
 from bench.study.comparison import by_formula, findings, rows_of
 from bench.study.conclusions import conclusion_table
@@ -74,7 +74,7 @@ def test_all_figures_form_one_runnable_suite():
     suite, left = suite_of(StudyOptions(figures=figures()))
     plans = plan_suite(suite).plans
     assert {plan.entry.target for plan in plans} == {"simulated"}
-    assert not _load_warnings(plans)
+    require_effective_loads(plans)
     planned = {plan.experiment.name for plan in plans}
     for visible in figures():
         assert experiment_name(visible.name) in planned

@@ -1,11 +1,13 @@
 """Tests that a suite's files are found, and that its settings and options take effect or are refused."""
 
+from contextlib import nullcontext
+
 import pytest
 from click.testing import CliRunner
 
 from bench import cli
+from bench.runs.load_checks import require_effective_loads
 from bench.runs.planning import plan_suite
-from bench.runs.runner import _load_warnings
 from bench.suites.config import SuiteError, available_suites, load_suite, parse_suite
 from bench.workloads.config import WorkloadError, load_workload
 from deploy.emulation.topology import TopologyError, load_topology
@@ -104,21 +106,33 @@ def test_an_option_that_no_target_honours_is_refused(bench, command, message):
         ("--set distribution.kind=normal --set distribution.deviation=50", "fractions of the key space"),
     ],
 )
-def test_a_load_that_is_not_what_it_seems_gets_a_warning(bench, options, message):
-    [warning] = _load_warnings(plan_suite(bench(f"run {options}")).plans)
-    assert message in warning
-    assert not _load_warnings(plan_suite(bench("run --rate 30 --workload hotspot")).plans)
+def test_a_load_that_is_not_what_it_seems_is_refused(bench, options, message):
+    with pytest.raises(SuiteError, match=message):
+        require_effective_loads(plan_suite(bench(f"run {options}")).plans)
+
+
+def test_a_setting_that_some_run_uses_or_that_the_user_has_overridden_is_accepted(bench):
+    sweep = {"axis": "workload.distribution.kind", "values": ["uniform", "zipfian"]}
+    experiment = {"name": "e", "changes": {"distribution.exponent": 2}, "sweep": sweep}
+    for suite in (
+        parse_suite({"targets": [{"protocol": "raft"}], "experiments": [experiment]}),
+        bench("run --rate 30 --workload hotspot"),
+        bench("run --workload hotspot --set distribution.kind=uniform"),
+        *(bench(f"suite {name} --repetitions 1") for name in available_suites() if name != "variants"),
+        bench("suite variants --repetitions 1 --driver process --shaping auto"),
+    ):
+        require_effective_loads(plan_suite(suite).plans)
 
 
 @pytest.mark.parametrize(
     ("links", "is_unused"),
     [("", False), ("[link]\njitter_ms = 2", True), ("[link]\nloss = 0.1", True), ('[links."a.a"]\nloss = 0.1', False)],
 )
-def test_link_defaults_in_a_single_region_get_a_warning(bench, tmp_path, links, is_unused):
+def test_link_defaults_in_a_single_region_are_refused(bench, tmp_path, links, is_unused):
     topology = tmp_path / "lan.toml"
     topology.write_text(f'[regions]\nnames = ["a"]\n{links}')
-    warnings = _load_warnings(plan_suite(bench(f"run --topology {topology}")).plans)
-    assert ['[links."a.a"]' in warning for warning in warnings] == [True] * is_unused
+    with pytest.raises(SuiteError, match=r'links."a.a"') if is_unused else nullcontext():
+        require_effective_loads(plan_suite(bench(f"run --topology {topology}")).plans)
 
 
 @pytest.mark.usefixtures("bench")
@@ -184,10 +198,10 @@ def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tm
 
 
 @pytest.mark.parametrize(
-    ("command", "warning"),
+    ("command", "refusal"),
     [
-        ("run --saturate --rate 5000", "--saturate chooses the loads, and ignores the values of --rate"),
-        ("suite s.toml --protocol raft", "--protocol runs real processes"),
+        ("run --saturate --rate 50,500", "--saturate begins at --rate"),
+        ("suite s.toml --protocol raft", "add --target simulated"),
         ("suite s.toml --leader ohio", "--leader is overridden in experiment e by a target's cluster.leader"),
         ("suite s.toml --seconds 2", "--seconds is overridden in experiment e by its sweep"),
         ("suite s.toml --protocol raft --target simulated", ""),
@@ -196,7 +210,7 @@ def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tm
         ("run --saturate --no-batching", ""),
     ],
 )
-def test_an_option_that_another_setting_overrides_gets_a_warning(monkeypatch, tmp_path, command, warning):
+def test_an_option_that_another_setting_overrides_is_refused(monkeypatch, tmp_path, command, refusal):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(cli, "execute", lambda *_, **__: 0)
     (tmp_path / "s.toml").write_text("""
@@ -207,10 +221,11 @@ def test_an_option_that_another_setting_overrides_gets_a_warning(monkeypatch, tm
         experiments = [{ name = "e", sweep = { axis = "load.seconds", values = [1.0] } }, { name = "f" }]
     """)
     result = CliRunner().invoke(cli.bench, command)
-    assert result.exit_code == 0
-    assert result.stderr.startswith(f"warning: {warning}") if warning else not result.stderr
-    if "overridden" in warning:
-        assert CliRunner().invoke(cli.bench, f"{command} --only e --protocol raft --target simulated").exit_code == 2
+    assert (result.exit_code, refusal in result.stderr) == (2 if refusal else 0, True)
+
+
+def test_a_saturation_search_begins_at_the_given_rate(bench):
+    assert bench("run --saturate --rate 5000").experiments[0].load.saturation.first == 5000
 
 
 @pytest.mark.parametrize(
