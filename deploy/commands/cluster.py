@@ -29,6 +29,7 @@ from deploy.commands.options import (
     open_cluster,
     parse_option,
     resolve_replica,
+    select_directory,
 )
 from deploy.configuration.hosts import load_hosts
 from deploy.configuration.layout import ClusterLayout
@@ -273,7 +274,7 @@ def down(folder: Path | None, wipe: bool) -> None:
 
     If this cluster is the chosen store, runs then go to the local store again.
     """
-    folder = folder or default_directory()
+    folder = select_directory(folder, loses_data=wipe)
     if wipe and is_unfinished(folder):  # no replica runs there
         try:
             Cluster.remove_directory(folder)
@@ -460,7 +461,7 @@ def recover(folder: Path | None, survivors: str, accept_loss: bool) -> None:
 
     Use `synod member add` to grow it again.
     """
-    found = open_cluster(folder)
+    found = open_cluster(select_directory(folder, loses_data=True))
     try:
         chosen = [int(replica) for replica in survivors.split(",")]
     except ValueError:

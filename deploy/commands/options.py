@@ -6,6 +6,7 @@ import functools
 import json
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -41,7 +42,8 @@ def cli_errors() -> Iterator[None]:
 directory_option = click.option(
     "--folder",
     type=click.Path(path_type=Path, file_okay=False),
-    help="The cluster's directory.  [default: $SYNOD_CLUSTER or data/cluster]",
+    help="The cluster's directory.  [default: $SYNOD_CLUSTER or data/cluster; except for `up`, the chosen cluster's if "
+    "data/cluster holds none]",
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 base_port_option = click.option(
@@ -53,8 +55,31 @@ base_port_option = click.option(
 )
 
 
+def select_directory(folder: Path | None, *, loses_data: bool = False) -> Path:
+    """Return the directory of ``--folder``, else the default one, or the chosen cluster's if that holds none.
+
+    A command that ``loses_data`` does not reach a cluster elsewhere unless it is named. Raises `click.ClickException`.
+    """
+    directory = folder or default_directory()
+    if folder or os.environ.get("SYNOD_CLUSTER") or Cluster.exists(directory) or is_unfinished(directory):
+        return directory
+    try:
+        choice = find_choice(select_url(""))
+        if choice is None or not choice.directory:
+            return directory
+        choice.require_reachable()
+    except InvalidArgument as error:
+        raise click.ClickException(str(error)) from None
+    if loses_data:
+        raise click.UsageError(
+            f"{directory} holds no cluster, so nothing was changed. For the chosen one, pass "
+            f"--folder {shlex.quote(choice.directory)}"
+        )
+    return Path(choice.directory)
+
+
 def open_cluster(folder: Path | None) -> Cluster:
-    return Cluster.open(folder or default_directory())
+    return Cluster.open(select_directory(folder))
 
 
 def parse_option(text: str) -> tuple[str, int | float | str | bool]:

@@ -71,6 +71,12 @@ def certs(
         reject_options("needs --replica, --replicas or --server", "hosts")
     if renew_all and not existing - {AUTHORITY}:
         raise click.ClickException(f"{folder} has no certificate to renew; check the directory's name")
+    named = [AUTHORITY, *(f"replica-{replica}" for replica in wanted), *servers, *clients]
+    if renew and (absent := [name for name in named if name not in existing]):
+        raise click.ClickException(
+            f"{folder} has no certificate to renew for {', '.join(absent)}, so nothing was changed: check the names, "
+            "or issue a first one without --renew"
+        )
     try:
         authority = CertificateAuthority(folder, days=days)
         if renew_all:
@@ -87,8 +93,6 @@ def certs(
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
     issued_names = [files.certificate.stem for files in issued]
-    if renew:
-        _warn_of_first_issues(folder, existing, issued_names)
     if renew_all:
         problems += [
             f"{name}.pem was not renewed, because {name}.key is missing or another CA issued it; renew it with "
@@ -107,17 +111,6 @@ def _find_missing_hosts(authority: CertificateAuthority, names: list[str], hosts
     for name in names:
         if missing := [host for host in hosts if host not in authority.alternative_names(name)]:
             yield f"{name} lacks {', '.join(missing)}; --renew adds hosts"
-
-
-def _warn_of_first_issues(folder: Path, existing: set[str], issued: list[str]) -> None:
-    """Warn of what a renewal has created instead of replaced, since the directory or a name may be mistyped."""
-    if AUTHORITY not in existing:
-        warning = f"{folder} had no CA, so a new one was created; a running cluster does not trust its certificates"
-        click.echo(printable(f"Warning: {warning}"), err=True)
-        return
-    for name in issued:
-        if name not in existing:
-            click.echo(printable(f"Warning: {name} had no certificate to renew, so its first one was issued"), err=True)
 
 
 @click.command()
@@ -158,8 +151,8 @@ def token(
     Without FILE, the token is in the cluster's replicated state, and a change holds on every replica at once. --revoke
     then also overrides the replicas' files.
 
-    FILE is a replica's security.tokens file, which it reloads automatically. If endpoints are given too, a token that
-    --revoke or --rotate removes from it is also revoked in the cluster.
+    FILE is a replica's security.tokens file, which it reloads automatically. If a cluster is named or chosen, a token
+    that --revoke or --rotate removes from FILE is also revoked there.
     """
     if roles and (not user or update or rotate):
         raise click.UsageError("--with-role is for a new token with --user")
@@ -274,11 +267,12 @@ def _revoke_in_cluster(file: Path, name: str, connection: dict[str, Any], *, rot
     Only with ``--endpoints`` does a failure keep the file from changing, which may be the way to revoke in an outage.
     """
     from replica.client import SynodError, Unsupported
+    from replica.client.store_choice import find_choice
 
     source = click.get_current_context().get_parameter_source("endpoints")
     outcome = "not revoked in the cluster ({}): the token stays valid if it was imported or another file has it"
     reason = "no endpoints were given"
-    if source is not ParameterSource.DEFAULT:
+    if source is not ParameterSource.DEFAULT or find_choice(connection["endpoints"]):
         digests = [entry.digest for entry in _read_tokens(file) if entry.name == name]
         if rotating and len(digests) > 1:
             return ""  # the edit of the file is refused

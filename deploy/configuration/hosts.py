@@ -57,14 +57,16 @@ class HostsFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     hosts: list[Host]
     """The machines. Replicas are placed in this order."""
+    allow_public: bool = False
+    """Accept public addresses. The ports have no authentication, so a firewall outside the hosts must protect them."""
 
 
 def load_hosts(path: str | Path, topology: Topology | None = None) -> list[Host]:
     """Read and validate a hosts file, and fit it to ``topology`` (`assign_regions`). Raises `HostsError`."""
     try:
-        hosts = msgspec.convert(read_toml(Path(path)), HostsFile).hosts
-        hosts = [msgspec.structs.replace(host, name=host.name or host.address) for host in hosts]
-        _validate(hosts)
+        file = msgspec.convert(read_toml(Path(path)), HostsFile)
+        hosts = [msgspec.structs.replace(host, name=host.name or host.address) for host in file.hosts]
+        _validate(hosts, allow_public=file.allow_public)
         return hosts if topology is None else assign_regions(hosts, topology)
     except OSError as error:
         raise HostsError(f"hosts: {path} cannot be read: {error.strerror}") from None
@@ -101,10 +103,15 @@ def assign_regions(hosts: Sequence[Host], topology: Topology) -> list[Host]:
     return [host for host in hosts if host.region in topology.regions.names]
 
 
-def _validate(hosts: Sequence[Host]) -> None:
+def _validate(hosts: Sequence[Host], *, allow_public: bool) -> None:
     for index, host in enumerate(hosts):
         if problem := _problem(host):
             raise HostsError(f"hosts[{index}].{problem}")
+        if ipaddress.IPv4Address(host.address).is_global and not allow_public:
+            raise HostsError(
+                f"hosts[{index}].address: {host.address} is public, and the replicas' ports have no authentication. "
+                "Use a private address, or set allow_public = true if a firewall outside the host protects the ports"
+            )
     for field in ("address", "docker", "name"):
         for value, count in Counter(getattr(host, field) for host in hosts).items():
             if count > 1:

@@ -5,7 +5,6 @@ The containers that check the addresses also measure the round trips between the
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 import tempfile
 import time
@@ -73,9 +72,6 @@ def prepare(hosts: Sequence[Host], images: Sequence[str], say: Callable[[str], N
     Raises `DriverError`, which names all hosts that fail the same step. Nothing but images stays on the hosts.
     """
     engines = on_each(hosts, inspect_engine)
-    for host in hosts:
-        if ipaddress.IPv4Address(host.address).is_global:
-            say(f"warning: {host.address} is a public address, and the replicas' ports have no authentication")
     _ship(engines, images, say)
     _check_addresses(hosts, images[0])
     return engines

@@ -10,7 +10,6 @@ This is the only module of the package that reads files. No protocol imports it.
 from __future__ import annotations
 
 import importlib
-import warnings
 from typing import Final
 
 from replica.plugin_files import import_file
@@ -103,14 +102,14 @@ def _checked(found: object, name: str) -> ProtocolSpec:
     if not isinstance(found, ProtocolSpec):
         raise ConfigurationError(f"protocol: {name!r} is a {type(found).__name__}, not a ProtocolSpec")
     capabilities = found.capabilities
-    _warn_if_unknown(name, "routing", capabilities.routing, _ROUTINGS)
+    _require_known(name, "routing", capabilities.routing, _ROUTINGS)
     for method in sorted(capabilities.reads):
-        _warn_if_unknown(name, "read method", method, _READ_METHODS)
+        _require_known(name, "read method", method, _READ_METHODS)
     return found
 
 
-def _warn_if_unknown(protocol: str, what: str, value: str, known: tuple[str, ...]) -> None:
-    """Warn of a mistyped capability. It is no error, because plug-ins with such values have always loaded."""
+def _require_known(protocol: str, what: str, value: str, known: tuple[str, ...]) -> None:
     if value not in known:
-        message = f"protocol {protocol} declares the unknown {what} {value!r} (use one of: {', '.join(known)})"
-        warnings.warn(message, stacklevel=1)
+        raise ConfigurationError(
+            f"protocol: {protocol} declares the unknown {what} {value!r} (use one of: {', '.join(known)})"
+        )

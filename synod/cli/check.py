@@ -134,7 +134,7 @@ def _check(
     except OSError as error:
         raise click.UsageError(f"{path} cannot be read: {one_line(error)}") from None
     if not history.operations:
-        click.echo(printable(f"warning: {path} has no operations, so nothing was checked"), err=True)
+        raise click.UsageError(f"{path} has no operations, so nothing was checked")
     return history, report
 
 

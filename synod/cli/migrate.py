@@ -85,6 +85,8 @@ def etcd(source: str, *, as_json: bool, **options: Any) -> None:
         click.echo(_summary(report, dry_run=options["dry_run"]))
     for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
+    if report.missed_writes and not options["dry_run"]:
+        raise click.ClickException("the copy lacks the source's latest writes")
 
 
 @migrate.command(epilog=EXIT_STATUS_HELP)

@@ -52,6 +52,7 @@ def restore_prefix(
     interrupted, run the same command again. For a metadata store, use `synod md restore`.
     """
     from replica.backup.prefix_restore import PrefixRestore
+    from replica.client import Unsupported
     from replica.storage.snapshots.backup import BackupError
     from synod.cli import complete_backup
     from synod.cli.backup import backup_input
@@ -66,16 +67,17 @@ def restore_prefix(
         reject_options("needs --from with the directory or URL of `synod backup --all`", "snapshot")
     source, destination = from_argument(prefix), from_argument(target or prefix)
 
-    async def restore(store: AsyncStore, file: Path | None) -> Mapping[Outcome, int]:
-        job = PrefixRestore(store, source, destination, overwrite=overwrite, dry_run=dry_run)
+    async def restore(store: AsyncStore, file: Path | None) -> tuple[Mapping[Outcome, int], int]:
+        job, hashed = PrefixRestore(store, source, destination, overwrite=overwrite, dry_run=dry_run), 0
         if file is None:
             pages: Pages = partial(_read_revision, store, source, revision or 0)
             stores = await _check_revision(store, job, pages, source, revision or 0)
         else:
-            pages, stores = partial(_read_backup, file, source), _check_backup(job, file, source)
+            pages = partial(_read_backup, file, source)
+            stores, hashed = _check_backup(job, file, source)
         await _refuse_metadata(store, stores, source, destination)
         await _run(job, pages, dry_run=dry_run)
-        return job.counts
+        return job.counts, hashed
 
     with ExitStack() as stack, exit_on_error(as_json=as_json):
         file = None
@@ -83,10 +85,18 @@ def restore_prefix(
             opened = complete_backup.extracted_keys(backup, snapshot) if is_complete else backup_input(backup)
             file = stack.enter_context(opened)
         try:
-            counts = stack.enter_context(open_store(**connection)).call(partial(restore, file=file))
+            counts, hashed = stack.enter_context(open_store(**connection)).call(partial(restore, file=file))
         except BackupError as error:
             raise click.ClickException(str(error)) from None
+        except Unsupported as error:
+            error.advice = "this protocol cannot restore a part of the store; `synod restore` restores a whole backup"
+            raise
     _report(counts, as_json=as_json, dry_run=dry_run)
+    if hashed:
+        raise click.ClickException(
+            f"the backup has only the digest of {counted(hashed, 'long key')}, which may have had this prefix. "
+            "Only `synod restore` brings such keys back"
+        )
     if not counts:
         click.echo(f"no key began with {escape_bytes(source)} then, so nothing was restored", err=True)
         sys.exit(NOT_FOUND)
@@ -108,8 +118,11 @@ async def _read_backup(file: Path, prefix: bytes) -> AsyncGenerator[Sequence[Key
                 return
 
 
-def _check_backup(job: PrefixRestore, file: Path, prefix: bytes) -> list[str]:
-    """Verify the whole file and the new keys before any is written. Return the prefixes of its metadata stores."""
+def _check_backup(job: PrefixRestore, file: Path, prefix: bytes) -> tuple[list[str], int]:
+    """Verify the whole file and the new keys before any is written.
+
+    Return the prefixes of its metadata stores, and the number of keys of which it has only the digest.
+    """
     from replica.backup.summary import describe_lag
     from replica.storage.snapshots.backup import BackupReader
     from synod.metadata.storage.discovery import PrefixDetector
@@ -124,16 +137,13 @@ def _check_backup(job: PrefixRestore, file: Path, prefix: bytes) -> list[str]:
                 hashed += 1
             elif item.key.startswith(prefix):
                 job.target_of(item.key)
-    if hashed:
-        problem = f"the backup has only the digest of {counted(hashed, 'long key')}, whose prefix is unknown"
-        click.echo(f"Warning: {problem}. Only `synod restore` brings such keys back", err=True)
-    return detector.prefixes
+    return detector.prefixes, hashed
 
 
 async def _check_revision(
     store: AsyncStore, job: PrefixRestore, pages: Pages, prefix: bytes, revision: int
 ) -> list[str]:
-    """Like `_check_backup`, for the stores that overlapped the prefix at a revision."""
+    """Verify the new keys, and return the metadata stores that overlapped the prefix at a revision."""
     from synod.metadata.storage.discovery import PrefixDetector, find_enclosing
 
     detector = PrefixDetector()

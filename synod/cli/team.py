@@ -182,7 +182,12 @@ def _tolerating(code: str) -> Iterator[None]:
 def add_member(
     *, name: str, users: tuple[str, ...], read_only: bool, maintainer: bool, as_json: bool, **connection: Any
 ) -> None:
-    """Add users to a team, or change what they may do. A new user gets a password, which is printed once."""
+    """Add users to a team, or change what they may do.
+
+    A new user gets a password, which is printed once. `synod user passwd` replaces one that was missed.
+    """
+    from replica.client import NotCommitted
+
     if read_only and maintainer:
         raise click.UsageError("a maintainer writes, so give only one of --read-only and --maintainer")
     access = "read" if read_only else "write"
@@ -197,15 +202,19 @@ def add_member(
         try:
             for user in dict.fromkeys(users):
                 password = None if user in held else secrets.token_urlsafe(PASSWORD_BYTES)
-                if password is not None:
-                    store.auth.add_user(user, password)
                 facts.append(member := {"user": user, "role": None, "password": password})
+                try:
+                    if password is not None:
+                        store.auth.add_user(user, password)
+                except NotCommitted:
+                    facts.pop()
+                    raise
                 for role in roles:
                     store.auth.grant_role(user, role)
                 for role in sorted(others.intersection(held.get(user, ()))):
                     store.auth.revoke_role(user, role)
                 member["role"] = roles[-1]
-        finally:  # a password that has been set must not get lost in a later error
+        finally:  # a password that may have been set must not get lost in a later error
             if facts:
                 print_report((facts, map(_describe_member, facts)), as_json=as_json)
 

@@ -322,15 +322,9 @@ def _join_surrogates(text: str) -> str:
     return _SURROGATE_PAIR.sub(lambda found: found[1] + json.loads(f'"{found[2]}"'), text)
 
 
-def _expiry_time(path: Path, entry: _Entry) -> float | None:
-    """Return the Unix time at which a token expires."""
-    if entry.expires is None or entry.expires.tzinfo is not None:
-        return None if entry.expires is None else entry.expires.timestamp()
-    _LOG.warning(
-        "%s: expires of the token %r has no time zone and is taken as UTC: write %sZ",
-        path, entry.name, entry.expires.isoformat(timespec="seconds"),
-    )  # fmt: skip
-    return entry.expires.replace(tzinfo=UTC).timestamp()
+def _expiry_time(entry: _Entry) -> float | None:
+    """Return the Unix time at which a token expires. In the file, a time without a zone is in UTC."""
+    return None if entry.expires is None else entry.expires.replace(tzinfo=entry.expires.tzinfo or UTC).timestamp()
 
 
 def _grant_of(path: Path, entry: _Entry) -> Grant:
@@ -348,6 +342,6 @@ def _grant_of(path: Path, entry: _Entry) -> Grant:
         name=entry.name,
         role=role,
         prefixes=tuple(prefix.encode() for prefix in entry.prefixes),
-        expires_at=_expiry_time(path, entry),
+        expires_at=_expiry_time(entry),
         digest=digest,
     )

@@ -112,12 +112,21 @@ def test_a_cluster_is_the_store_from_up_to_down(monkeypatch, tmp_path):
     monkeypatch.chdir("elsewhere")
     assert "training" in run("md runs").stdout
     assert "epoch 1" in run("member list").stdout
+    assert "ready" in run("cluster status").stdout
+    for destructive in ("cluster down --wipe", "cluster recover 1 --accept-loss"):
+        assert f"--folder {tmp_path}/data/cluster" in run(destructive, 2).stderr
     assert not (tmp_path / "home/store").exists()
     Cluster.create("data/cluster", replicas=1, base_port=0)
     assert "pass --folder or --endpoints" in run("member list", 2).stderr
     assert "local store" not in run("cluster down").stderr
     assert "runs now go to the local store" in run(f"cluster down --folder {tmp_path}/data/cluster").stderr
     assert read_choice() is None
+
+
+def test_a_token_that_leaves_a_file_is_revoked_in_the_chosen_cluster_too(stores_of):
+    run("token tokens.toml --name job --role read")
+    write_choice(CHOSEN)
+    assert stores_of(["token tokens.toml --name job --revoke"]) == {f"{CHOSEN.url} as chosen"}
 
 
 @pytest.mark.heavy

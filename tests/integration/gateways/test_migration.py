@@ -7,6 +7,7 @@ import subprocess
 from functools import partial
 
 import pytest
+from click.testing import CliRunner
 
 from deploy.drivers.base import free_ports
 from deploy.security.certificates import CertificateAuthority
@@ -16,6 +17,7 @@ from replica.kv.auth.records import Permission, User
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
+from synod.cli import main
 from tests.support.etcd import StreamClient, call, running_etcd, until
 from tests.support.etcd_auth import READ, WRITE, UsersClient
 from tests.support.etcd_tools import dump, etcdctl, needs_etcd, new_etcd, save_snapshot, synod_migrate
@@ -359,3 +361,16 @@ async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path,
 
 async def test_https_endpoints_are_never_called_without_tls(etcd, synod):
     assert "--cacert" in (await synod_migrate(synod, "etcd", f"https://{etcd}", status=1)).stderr
+
+
+async def test_the_command_fails_if_the_source_was_written_meanwhile(etcd, synod, monkeypatch):
+    verify = Etcd.verify
+
+    async def write_and_verify(source, stage):
+        await put(etcd, b"late")
+        await verify(source, stage)
+
+    monkeypatch.setattr(Etcd, "verify", write_and_verify)
+    await put(etcd, b"a")
+    result = await asyncio.to_thread(CliRunner().invoke, main, ["migrate", "etcd", etcd, "--endpoints", synod])
+    assert (result.exit_code, "were not copied" in result.stderr) == (1, True)

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from replica.backup import prefix_restore
 from replica.backup.prefix_restore import Outcome, PrefixRestore
-from replica.client import AsyncStore, KeyValue, Unavailable, connect, connect_async
+from replica.client import AsyncStore, KeyValue, Unavailable, Unsupported, connect, connect_async
 from replica.consensus.interface import bounded_key
 from replica.storage.snapshots.backup import BackupHeader, write_backup
 from synod.cli import main
@@ -149,6 +149,14 @@ def test_the_digest_of_a_long_key_is_not_restored_as_a_key(url, tmp_path):
     digest = bounded_key(b"app/" + b"x" * 300)
     header = BackupHeader(2, "c", 0, "abd", per_key=True, hashed_keys=True)
     write_backup(tmp_path / "backup", header, [KeyValue(key, b"old", 1, 1, 1) for key in (digest, digest[:1] + b"x")])
-    output = run(url, "restore-prefix", digest[:1].decode(), "--from", tmp_path / "backup")
+    output = run(url, "restore-prefix", digest[:1].decode(), "--from", tmp_path / "backup", status=1)
     assert "only the digest of 1 long key" in output
     assert contents(url) == {digest[:1].decode() + "x": "old"}
+
+
+def test_a_protocol_without_conditional_writes_is_named_as_the_obstacle(url, source, monkeypatch):
+    async def refuse(*_, **__):
+        raise Unsupported("the protocol has no conditional writes")
+
+    monkeypatch.setattr(AsyncStore, "put", refuse)
+    assert "`synod restore`" in run(url, "restore-prefix", "app/", *source, status=5)

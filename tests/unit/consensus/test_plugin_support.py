@@ -246,11 +246,11 @@ def test_a_replica_id_is_never_reused():
     ("change", "message"),
     [("routing='any'", "routing 'any' .*nearest"), ("reads=frozenset({'readindex'})", "'readindex' .*read-index")],
 )
-def test_an_unknown_capability_value_gives_a_warning(tmp_path, change, message):
+def test_an_unknown_capability_value_is_refused(tmp_path, change, message):
     (tmp_path / "mistyped.py").write_text(
         "from msgspec.structs import replace\n"
         "from replica.consensus.raft import PROTOCOL as RAFT\n"
         f"PROTOCOL = replace(RAFT, capabilities=replace(RAFT.capabilities, {change}))\n"
     )
-    with pytest.warns(UserWarning, match=message):
+    with pytest.raises(ConfigurationError, match=message):
         find_protocol(f"{tmp_path}/mistyped.py:PROTOCOL")

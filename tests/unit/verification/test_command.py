@@ -130,8 +130,8 @@ def test_several_histories_are_all_checked_and_the_worst_decides_the_status(tmp_
 
 
 @pytest.mark.parametrize("arguments", [(), ("--json",)])
-def test_a_history_without_operations_gets_a_warning(run, tmp_path, arguments):
+def test_a_history_without_operations_is_refused(run, tmp_path, arguments):
     assert not run(*arguments).stderr
     header = (tmp_path / "history.jsonl").read_bytes().splitlines(keepends=True)[0]
     result = run(*arguments, content=header + b'{"type":"end","events":0}\n')
-    assert (result.exit_code, "has no operations" in result.stderr) == (0, True)
+    assert (result.exit_code, "has no operations" in result.stderr) == (2, True)

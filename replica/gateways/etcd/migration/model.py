@@ -69,10 +69,13 @@ class Report(msgspec.Struct, kw_only=True):
     """The target has the users and roles, or would have them after a dry run."""
     passwords_to_set: tuple[str, ...] = ()
     """The copied users that may have had a password, and have none here."""
+    missed_writes: bool = False
+    """The source was written after the revision that was copied."""
 
     def note_source_revision(self, current: int) -> bool:
         """Warn if the source has moved past the revision that was copied; True if it has not."""
         if current > self.source_revision:
+            self.missed_writes = True
             self.warnings.append(
                 f"the source was written during the migration: revisions {self.source_revision + 1} to {current} were "
                 f"not copied. For a complete copy, stop its clients and migrate into an empty target again"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -47,6 +48,7 @@ def published(monkeypatch) -> dict[str, str]:
         ([{"docker": "ssh://h:port"}], "docker"),
         ([{"address": "east"}], "not an IPv4 address"),
         ([{"address": "127.0.0.1"}], "cannot reach"),
+        ([{"address": "192.88.99.1"}], "is public.*allow_public"),
         ([{"base_port": 65_400}], "base_port"),
         ([{}, {"address": "10.0.0.1"}], "more than once"),
         ([{}, {"region": "ohio"}], "all hosts or for none"),
@@ -55,6 +57,12 @@ def published(monkeypatch) -> dict[str, str]:
 def test_a_bad_hosts_file_is_rejected_by_field(tmp_path, changes, said):
     with pytest.raises(HostsError, match=f"hosts.toml: .*{said}"):
         load_hosts(write_hosts(tmp_path, *changes))
+
+
+def test_a_hosts_file_may_allow_public_addresses(tmp_path):
+    path = Path(write_hosts(tmp_path, {"address": "192.88.99.1"}))
+    path.write_text(f"allow_public = true\n{path.read_text()}")
+    assert [host.address for host in load_hosts(path)] == ["192.88.99.1"]
 
 
 @settings(max_examples=40, deadline=None)

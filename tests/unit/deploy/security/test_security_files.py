@@ -66,16 +66,16 @@ def test_a_server_that_keeps_its_certificate_without_a_new_host_is_a_failure():
     assert "console lacks two.example.org" in synod("certs . --server console --host two.example.org", 1)
 
 
-def test_a_renewal_warns_if_it_creates_a_ca():
-    assert "Warning: new had no CA" in synod("certs new --renew --replica 1")
-    assert "Warning" not in synod("certs new --renew --replica 1")
+def test_a_renewal_creates_no_ca():
+    assert "no certificate to renew" in synod("certs new --renew --replica 1", 1)
+    assert not Path("new").exists()
 
 
-def test_a_renewal_warns_of_a_name_that_had_no_certificate():
-    output = synod("certs . --renew --client ap --client app")
-    assert [line for line in output.splitlines() if "Warning" in line] == [
-        "Warning: ap had no certificate to renew, so its first one was issued"
-    ]
+@pytest.mark.parametrize("option", ["--client ap", "--server ap", "--replica 9"])
+def test_a_renewal_of_a_name_without_a_certificate_changes_nothing(option):
+    before = {path: path.read_bytes() for path in Path().glob("*.pem")}
+    assert "no certificate to renew" in synod(f"certs . --renew --client app {option}", 1)
+    assert {path: path.read_bytes() for path in Path().glob("*.pem")} == before
 
 
 def test_a_renewal_of_all_certificates_fails_if_it_skips_one():

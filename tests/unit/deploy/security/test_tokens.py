@@ -1,7 +1,6 @@
 """Tests of `synod token` and the tokens file, with unusual names and encodings."""
 
 import datetime as dt
-import logging
 import tomllib
 
 import pytest
@@ -65,17 +64,15 @@ def test_an_invalid_file_is_left_unchanged(tmp_path, content):
     assert (file.read_bytes(), [each.name for each in tmp_path.iterdir()]) == (content, ["tokens.toml"])
 
 
-def test_a_time_without_a_zone_is_utc_and_says_so(tmp_path, caplog):
+def test_a_time_without_a_zone_is_utc(tmp_path):
     file = tmp_path / "tokens.toml"
     secret = make(file, "local", "--expires", "30d")
     assert "expires = 2" in file.read_text()
     until = dt.datetime(2031, 3, 18, 15, 22, 19, tzinfo=dt.UTC)
     kept = [line for line in file.read_text().splitlines() if not line.startswith("expires")]
     file.write_text("\n".join([*kept, "expires = 2031-03-18T15:22:19"]))
-    with caplog.at_level(logging.WARNING):
-        early = Tokens(str(file), wall=lambda: until.timestamp() - 1)
-        early.grant_of((("authorization", f"Bearer {secret}"),))
-    assert "write 2031-03-18T15:22:19Z" in caplog.text
+    early = Tokens(str(file), wall=lambda: until.timestamp() - 1)
+    early.grant_of((("authorization", f"Bearer {secret}"),))
     with pytest.raises(AccessDenied, match="expired"):
         Tokens(str(file), wall=until.timestamp).grant_of((("authorization", f"Bearer {secret}"),))
 
