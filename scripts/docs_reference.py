@@ -24,6 +24,7 @@ import click
 import msgspec
 
 from bench.model.papers import OperationCosts, declarations
+from replica.consensus.options import LogOptions
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.gateways.etcd.metrics import EtcdMetrics
 from replica.node.telemetry.catalog import metric_catalog
@@ -88,6 +89,9 @@ def fields(target: str) -> Iterator[str]:
 def protocols() -> Iterator[str]:
     """Describe each built-in protocol by its package's docstring and its options."""
     described: dict[str, str] = {}
+    yield "## Options of a log\n"
+    yield "The protocols that replicate a log share these options. The default durations suit one machine or a LAN.\n"
+    yield "\n".join([FIELDS_HEADER, *_rows(LogOptions), ""])
     for name in sorted(BUILT_IN):
         spec = find_protocol(name)
         package = PROTOCOL_PACKAGES.get(name, name)
@@ -98,7 +102,19 @@ def protocols() -> Iterator[str]:
             yield f"{spec.summary[0].upper()}{spec.summary[1:]}. See [{package}](#{package}).\n"
         if rows := "\n".join(_rows(spec.options)):
             same = described.setdefault(rows, name)
-            yield f"Options:\n\n{FIELDS_HEADER}\n{rows}\n" if same == name else f"Options: as for [{same}](#{same}).\n"
+            yield _options(spec.options) if same == name else f"Options: as for [{same}](#{same}).\n"
+
+
+def _options(struct: type[msgspec.Struct]) -> str:
+    """Tabulate a protocol's options. If it has most of those of a log, refer to them instead of repeating them."""
+    own, shared = ({row.split()[1]: row for row in _rows(each)} for each in (struct, LogOptions))
+    rows = [row for name, row in own.items() if shared.get(name) != row]
+    if 2 * (len(own) - len(rows)) < len(shared):
+        return "\n".join(["Options:\n", FIELDS_HEADER, *own.values(), ""])
+    text = "Options: [those of a log](#options-of-a-log)"
+    if lacking := [name for name in shared if name not in own]:
+        text += f" except {', '.join(lacking)}"
+    return "\n".join([f"{text}, and these:\n", FIELDS_HEADER, *rows, ""]) if rows else f"{text}.\n"
 
 
 def papers() -> Iterator[str]:
