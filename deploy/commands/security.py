@@ -71,12 +71,8 @@ def certs(
         reject_options("needs --replica, --replicas or --server", "hosts")
     if renew_all and not existing - {AUTHORITY}:
         raise click.ClickException(f"{folder} has no certificate to renew; check the directory's name")
-    named = [AUTHORITY, *(f"replica-{replica}" for replica in wanted), *servers, *clients]
-    if renew and (absent := [name for name in named if name not in existing]):
-        raise click.ClickException(
-            f"{folder} has no certificate to renew for {', '.join(absent)}, so nothing was changed: check the names, "
-            "or issue a first one without --renew"
-        )
+    if renew:
+        _require_issued(folder, existing, [*(f"replica-{replica}" for replica in wanted), *servers, *clients])
     try:
         authority = CertificateAuthority(folder, days=days)
         if renew_all:
@@ -104,6 +100,15 @@ def certs(
         click.echo(printable(f"{files.certificate.stem}: {files.certificate} {files.key}"))
     if problems:
         raise click.ClickException(". ".join(problems))
+
+
+def _require_issued(folder: Path, existing: set[str], names: list[str]) -> None:
+    """Refuse a renewal that would create a CA or a certificate, since the directory or a name may be mistyped."""
+    if absent := [name for name in (AUTHORITY, *names) if name not in existing]:
+        raise click.ClickException(
+            f"{folder} has no certificate to renew for {', '.join(absent)}, so nothing was changed: check the names, "
+            "or issue a first one without --renew"
+        )
 
 
 def _find_missing_hosts(authority: CertificateAuthority, names: list[str], hosts: list[str]) -> Iterator[str]:
