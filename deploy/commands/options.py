@@ -63,6 +63,9 @@ def select_directory(folder: Path | None, *, loses_data: bool = False) -> Path:
     directory = folder or default_directory()
     if folder or os.environ.get("SYNOD_CLUSTER") or Cluster.exists(directory) or is_unfinished(directory):
         return directory
+    from replica.client.errors import InvalidArgument
+    from replica.client.store_choice import find_choice, select_url
+
     try:
         choice = find_choice(select_url(""))
         if choice is None or not choice.directory:
