@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import islice
 
 from .key_facts import KeyFacts, floor_of
 from .models import Entry, Part
 from .replay import Gaps
 from .verdict import Violation
-from .write_schedule import WriteSchedule
+from .write_schedule import RECENT, WriteSchedule
 
 
 class Guesses:
@@ -65,17 +66,22 @@ class Guesses:
                 self._assign_latest(facts, gap, candidates[:count])
             else:
                 loose.append(gap)
-        for gap in loose:
-            candidates = facts.candidates(facts.pins[gap])
+        # The revision that a conditional put expects was probably a write of its key, even if no result shows it.
+        for gap, pin in sorted((facts.expected_writes() | {gap: facts.pins[gap] for gap in loose}).items()):
+            candidates = facts.candidates(pin)
             self._assign_latest(facts, gap, candidates[: bisect_right(candidates, gap, key=floor_of)])
         return None
 
     def _assign_latest(self, facts: KeyFacts, gap: int, candidates: Sequence[Entry]) -> None:
         """Assign the candidate invoked last, since the others may be needed at earlier gaps."""
-        for entry in reversed(candidates):
-            if id(entry) not in facts.assigned_entries and facts.fits(entry, gap):
-                self._assign_gap(facts, gap, entry)
-                return
+        unassigned = (entry for entry in reversed(candidates) if id(entry) not in facts.assigned_entries)
+        recent = list(islice((entry for entry in unassigned if facts.fits(entry, gap)), RECENT))
+        if not recent:
+            return
+        # Gaps are scarce, so a transaction is best. Plain puts may be too, and then a conditional one cannot wait.
+        plain = [entry for entry in recent if not facts.may_block(entry, gap)]
+        saving = [entry for entry in recent[:2] if facts.saves_gap(entry, gap)]
+        self._assign_gap(facts, gap, (saving or (plain if len(plain) > 1 else recent))[0])
 
     def _assign_gap(self, facts: KeyFacts, gap: int, entry: Entry) -> None:
         if gap not in self.assigned:

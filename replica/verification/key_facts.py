@@ -61,6 +61,7 @@ class KeyFacts:
         self._seen: dict[str, dict[int, int]] = defaultdict(dict)
         """By key and observed modification revision, the last revision at which it was observed."""
         self._mods: dict[str, list[int]] = {}
+        self._versioned_mods: dict[str, list[int]] = {}
         self._absent: dict[str, int] = {}
         """The last revision at which each key was observed to be absent."""
         self._puts: dict[tuple[str, str | None], list[Entry]] = defaultdict(list)
@@ -167,6 +168,15 @@ class KeyFacts:
         if known is None or known.value is None:
             pin.items[key] = item
 
+    def expected_writes(self) -> dict[int, Pin]:
+        """Return the unobserved writes that uncertain conditional puts expect, by gap. They are only hints."""
+        found: dict[int, Pin] = {}
+        for entry in self.uncertain:
+            put = entry.action
+            if isinstance(put, Put) and (gap := put.if_revision or 0) in self._gaps and gap not in self.pins:
+                found[gap] = Pin({put.key: RecordedItem(key=put.key, mod=gap)}, entry)
+        return found
+
     def is_quiet(self, key: str, revision: int) -> bool:
         """Return True if the key was observed unchanged across this revision."""
         return self.quiet_until(key, revision) >= revision
@@ -175,6 +185,17 @@ class KeyFacts:
         """Return the last revision through which the key is known to be unchanged from ``revision`` on; else a lower
         one.
         """
+        mod = self._mod_before(key, revision)
+        return self._seen[key][mod] if mod else 0
+
+    def last_writable(self, key: str, revision: int) -> int:
+        """Return the last revision up to ``revision`` at which the key was not observed unchanged."""
+        while revision > 0 and self.is_quiet(key, revision):
+            revision = self._mod_before(key, revision) - 1
+        return revision
+
+    def _mod_before(self, key: str, revision: int) -> int:
+        """Return the key's last observed modification revision up to ``revision``; 0 if it is that one, or none."""
         seen = self._seen.get(key)
         if not seen:
             return 0
@@ -182,7 +203,31 @@ class KeyFacts:
             self._mods[key] = sorted(seen)
         mods = self._mods[key]
         index = bisect_right(mods, revision) - 1
-        return seen[mods[index]] if index >= 0 and mods[index] < revision else 0
+        return mods[index] if index >= 0 and mods[index] < revision else 0
+
+    def _missing_writes(self, key: str, revision: int) -> int | None:
+        """Return how many writes the key's observed versions lack around ``revision``; None if that is unknown."""
+        versions, writes = self._versions.get(key, {}), self._writes[key]
+        if key not in self._versioned_mods:
+            self._versioned_mods[key] = sorted(versions)
+        mods = self._versioned_mods[key]
+        if (index := bisect_left(mods, revision)) == len(mods):
+            return None
+        create, version, _ = versions[last := mods[index]]
+        is_same_life = index > 0 and versions[mods[index - 1]][0] == create
+        first, counted = (mods[index - 1], versions[mods[index - 1]][1]) if is_same_life else (create, 1)
+        known = bisect_right(writes, last) - bisect_right(writes, first)
+        return version - counted - known if revision > first else None
+
+    def may_block(self, entry: Entry, gap: int) -> bool:
+        """Return True if a conditional put at the gap would exclude revisions that a missing write may need."""
+        put = entry.action
+        return isinstance(put, Put) and put.if_revision is not None and (self._missing_writes(put.key, gap) or 0) > 1
+
+    def saves_gap(self, entry: Entry, gap: int) -> bool:
+        """Return True if the entry would explain missing writes of several keys at once."""
+        keys = keys_put(getattr(entry.action, "then", ()))
+        return sum(bool(self._missing_writes(key, gap)) for key in keys) > 1
 
     def candidates(self, pin: Pin) -> list[Entry]:
         """Return the uncertain entries that could have written all items of the pin, sorted by floor."""
@@ -215,6 +260,9 @@ class KeyFacts:
         action = entry.action
         for key in keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ())):
             insort(self._writes[key], gap)
+        if isinstance(action, Put) and action.if_revision:
+            seen = self._seen[action.key]
+            seen[action.if_revision] = max(gap - 1, seen.get(action.if_revision, 0))
 
     def write_after(self, key: str, revision: int) -> int | None:
         """Return the next revision at which the key is known to have been put."""
@@ -223,8 +271,13 @@ class KeyFacts:
         return writes[index] if index < len(writes) else None
 
     def fits(self, entry: Entry, gap: int) -> bool:
-        """Return True if the entry's condition can have held at the gap, given the known and assumed writes."""
+        """Return True if the entry can have taken effect at the gap, given the known and assumed writes."""
         action = entry.action
+        keys = keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ()))
+        if not getattr(action, "conditions", ()) and any(
+            self.is_quiet(key, gap) or self._missing_writes(key, gap) in range(keys.count(key)) for key in keys
+        ):
+            return False
         if not isinstance(action, Put) or action.if_revision is None:
             return True
         following = self.write_after(action.key, action.if_revision)

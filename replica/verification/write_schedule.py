@@ -41,6 +41,9 @@ RECENT: Final = 8
 RELEASED_MAX: Final = 128
 """Maximum size of a neighbourhood."""
 
+DISPLACED_MAX: Final = 32
+"""Gaps that the search for an augmenting path may try."""
+
 FOREVER: Final = 1 << 60
 
 
@@ -117,18 +120,15 @@ class WriteSchedule:
 
     # ----------------------------------------------------------------------------------------------------- construction
 
-    def _assign(
-        self, jumps: Iterable[Jump], transaction_bias: float, plain_only: Jump | None = None
-    ) -> list[Assignment]:
+    def _assign(self, jumps: Iterable[Jump], transaction_bias: float, skip_share: float = 0.0) -> list[Assignment]:
         """Explain as many missing writes of these jumps as possible.
 
         Transactions are preferred to puts with probability ``transaction_bias``, and are used anyway if puts run out.
-        Conditional puts come before both, except in the jump ``plain_only``.
+        Conditional puts come before both, except for a random ``skip_share`` of them, which come last.
         """
         assignments: list[Assignment] = []
         for jump in sorted(jumps, key=_last_of):
-            if jump is not plain_only:
-                assignments += self._assign_conditional_puts(jump)
+            assignments += self._assign_conditional_puts(jump, skip_share)
             if jump.missing and self._draw.random() < transaction_bias:
                 assignments += self._assign_transactions(jump)
             puts = self._puts[jump.key]
@@ -137,19 +137,23 @@ class WriteSchedule:
                 assignments.append(self._take(number, [jump], max(jump.first + 1, floor), jump.last - 1))
             if jump.missing:
                 assignments += self._assign_transactions(jump)
+            if jump.missing and skip_share:
+                assignments += self._assign_conditional_puts(jump, 0.0)
         return self._place(assignments)
 
-    def _assign_conditional_puts(self, jump: Jump) -> Iterator[Assignment]:
+    def _assign_conditional_puts(self, jump: Jump, skip_share: float) -> Iterator[Assignment]:
         """Assign conditional puts, which can only take effect before the key's next write."""
         waiting = self._swaps[jump.key]
         for wanted, number in waiting[bisect_left(waiting, (jump.mod, 0)) : bisect_left(waiting, (jump.last, 0))]:
             if not jump.missing:
                 return
+            if skip_share and self._draw.random() < skip_share:
+                continue
             facts, entry = self._entries[number]
             if wanted == jump.mod or facts.is_write(jump.key, wanted):
                 first = max(jump.first, wanted, entry.floor - 1) + 1
                 last = min(jump.last, facts.write_after(jump.key, wanted) or jump.last) - 1
-                if first <= last:
+                if first <= facts.last_writable(jump.key, last):
                     yield self._take(number, [jump], first, last)
 
     def _assign_transactions(self, jump: Jump) -> Iterator[Assignment]:
@@ -189,7 +193,8 @@ class WriteSchedule:
         """Give each assignment a gap in its range, earliest deadline first. Return those that got one."""
         waiting = [(assignment.release, number, assignment) for number, assignment in enumerate(assignments)]
         heapq.heapify(waiting)
-        placed: list[Assignment] = []
+        owners: dict[int, Assignment] = {}
+        late: list[Assignment] = []
         ready: list[tuple[int, int, Assignment]] = []
         gap = 0
         while waiting or ready:
@@ -200,21 +205,38 @@ class WriteSchedule:
                 _, number, assignment = heapq.heappop(waiting)
                 heapq.heappush(ready, (assignment.bound, number, assignment))
             while ready and ready[0][0] < gap:
-                self._drop(heapq.heappop(ready)[2])
+                late.append(heapq.heappop(ready)[2])
             if not ready:
                 continue
             _, number, assignment = heapq.heappop(ready)
-            facts, _ = self._entries[assignment.number]
-            quiet = max(facts.quiet_until(key, gap) for key in self._keys[assignment.number])
-            if quiet >= gap:
+            if (quiet := self._quiet_until(assignment, gap)) >= gap:
                 heapq.heappush(waiting, (quiet + 1, number, assignment))
                 continue
-            assignment.gap = gap
-            placed.append(assignment)
+            owners[gap] = assignment
             gap += 1
-        for assignment in placed:
+        for assignment in late:
+            if not self._displace(assignment, owners, set()):
+                self._drop(assignment)
+        for gap, assignment in owners.items():
+            assignment.gap = gap
             self._assign_gap(assignment)
-        return placed
+        return list(owners.values())
+
+    def _displace(self, assignment: Assignment, owners: dict[int, Assignment], tried: set[int]) -> bool:
+        """Find a gap by moving others along an augmenting path. Deadlines alone miss it where ranges have holes."""
+        gap = self._gaps.after(assignment.release)
+        while gap <= assignment.bound and len(tried) < DISPLACED_MAX:
+            if (quiet := self._quiet_until(assignment, gap)) < gap and gap not in tried:
+                tried.add(gap)
+                if gap not in owners or self._displace(owners[gap], owners, tried):
+                    owners[gap] = assignment
+                    return True
+            gap = self._gaps.after(max(gap, quiet) + 1)
+        return False
+
+    def _quiet_until(self, assignment: Assignment, gap: int) -> int:
+        facts, _ = self._entries[assignment.number]
+        return max(facts.quiet_until(key, gap) for key in self._keys[assignment.number])
 
     # ----------------------------------------------------------------------------------------------------------- repair
 
@@ -233,8 +255,8 @@ class WriteSchedule:
             before = sum(jump.missing for jump in jumps.values())
             for assignment in old:
                 self._remove(assignment)
-            # A conditional put's short range may have no free gap, so every other attempt does without one.
-            new = self._assign(jumps.values(), self._draw.random(), target if attempt % 2 else None)
+            # A conditional put's short range may have no free gap, so every other attempt varies their choice.
+            new = self._assign(jumps.values(), self._draw.random(), self._draw.random() if attempt % 2 else 0.0)
             if sum(jump.missing for jump in jumps.values()) <= before:
                 concerned |= jumps
                 if not target.missing:
@@ -277,6 +299,8 @@ class WriteSchedule:
             del waiting[key][bisect_left(waiting[key], place)]
         for jump in jumps:
             jump.missing -= 1
+        for key in self._keys[number]:
+            bound = self._entries[number][0].last_writable(key, bound)
         return Assignment(number, jumps, release, bound)
 
     def _drop(self, assignment: Assignment) -> None:

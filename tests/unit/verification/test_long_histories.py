@@ -113,3 +113,12 @@ def test_a_plain_put_explains_a_version_where_a_conditional_one_has_no_gap(seed,
     monkeypatch.setattr("replica.verification.revision_order.Repair", None)
     history = make_history(operations=1500, keys=100, model="kv", conditional=0.5, seed=seed)
     assert check(history).verdict is Verdict.OK
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("seed", [3, 6])
+def test_a_long_history_of_conditional_puts_needs_no_repair(seed, monkeypatch):
+    """Between them, these have chains of conditional puts that no result shows, and ranges of gaps with holes."""
+    monkeypatch.setattr("replica.verification.revision_order.Repair", None)
+    history = make_history(operations=100_000, model="kv", conditional=0.5, seed=seed)
+    assert check(history).verdict is Verdict.OK
