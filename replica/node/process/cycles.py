@@ -18,8 +18,10 @@ THRESHOLD: Final = 50_000
 
 INTERVAL_S: Final = 120.0
 
-BLOCKS_MAX: Final = 1_500_000
-"""A collection blocks the main loop. To cause no election, the timer skips a heap of more allocated blocks."""
+BLOCKS_MAX: Final = 1_200_000
+"""A collection blocks the main loop, for 70 ms at a million allocated blocks. In a larger heap the timer skips the
+oldest generation.
+"""
 
 
 def configure_collector() -> None:
@@ -29,8 +31,7 @@ def configure_collector() -> None:
 
 
 async def collect_periodically() -> None:
-    """Collect all generations every `INTERVAL_S`, until cancelled."""
+    """Collect garbage every `INTERVAL_S`, until cancelled."""
     while True:
         await asyncio.sleep(INTERVAL_S)
-        if sys.getallocatedblocks() <= BLOCKS_MAX:
-            gc.collect()
+        gc.collect(2 if sys.getallocatedblocks() <= BLOCKS_MAX else 1)

@@ -37,11 +37,11 @@ def test_a_cycle_in_the_oldest_generation_is_freed(tmp_path):
     assert "stopped" in done.stderr
 
 
-async def test_a_large_heap_is_skipped_until_it_has_shrunk(monkeypatch):
-    blocks, remaining = [cycles.BLOCKS_MAX, cycles.BLOCKS_MAX + 1], []
+async def test_the_oldest_generation_of_a_large_heap_is_skipped_until_it_has_shrunk(monkeypatch):
+    blocks, generations = [cycles.BLOCKS_MAX, cycles.BLOCKS_MAX + 1], []
     monkeypatch.setattr(cycles, "INTERVAL_S", 0)
     monkeypatch.setattr(cycles, "sys", SimpleNamespace(getallocatedblocks=blocks.pop))
-    monkeypatch.setattr(cycles, "gc", SimpleNamespace(collect=lambda: remaining.append(len(blocks))))
+    monkeypatch.setattr(cycles, "gc", SimpleNamespace(collect=generations.append))
     with pytest.raises(IndexError):
         await cycles.collect_periodically()
-    assert remaining == [0]
+    assert generations == [1, 2]
