@@ -68,6 +68,9 @@ QUEUED_PUTS_MAX: Final = 4096
 UNCACHED_PUTS_MAX: Final = 256
 """The same limit while puts miss the cache, since each miss costs a lookup."""
 
+PREFETCHED_PUTS_MIN: Final = 16
+"""While puts miss the cache, this many are looked up together, which skips the layers that hold none of them."""
+
 SORTED_PUTS_MIN: Final = 2048
 """While puts hit the cache, `run_deferred` waits for this many. That halves their cost, and delays the first reader by
 at most a millisecond or two.
@@ -238,6 +241,8 @@ class History:
             if len(self._cache) > CACHED_KEYS_MAX:
                 self._evict()
             first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
+            if not self._queue_threshold and len(puts.keys) >= PREFETCHED_PUTS_MIN:
+                self._load_many(puts.keys)
             if self.quotas.records:
                 self._charge_puts(puts)
             self._plain.add(first, puts)
@@ -585,6 +590,12 @@ class History:
         self.index_queued_puts()
         if len(self._cache) >= CACHED_KEYS_MAX:
             self._evict()
+        self._load_many(keys)
+        cache, plain = self._cache, self._plain
+        return {key: (self._versions(key) if key in plain else cache[key])[-1] for key in keys if key in cache}
+
+    def _load_many(self, keys: Sequence[bytes]) -> None:
+        """Like `_load` for the keys that are not cached, in one lookup. It ends early at large values."""
         cache, meter = self._cache, self.meter
         wanted = sorted({key for key in keys if key not in cache and not key.startswith(SYSTEM_PREFIX)})
         found = self._store.seek_many(HISTORY, record_keys(wanted, NEWEST), REVISION_BYTES) if wanted else []
@@ -595,8 +606,6 @@ class History:
             else:
                 meter.bytes += len(record[0]) + len(record[1])
                 cache[key] = [_to_cached(version_at(*record, NEWEST))]
-        plain = self._plain
-        return {key: (self._versions(key) if key in plain else cache[key])[-1] for key in keys if key in cache}
 
     def _evict(self) -> None:
         """Evict an eighth of the cache: the oldest keys that have nothing pending."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 from typing import Any, Final, TypeAlias
 
 from replica.kv.chunks import READ_CHUNK_BYTES, take_chunk
@@ -74,30 +75,20 @@ def scan_items(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the raw items in ``[first, last)`` (empty ``last``: to the end). Raises `CorruptState`."""
     try:
-        yield from _scan(transaction, handle, first, last, reverse)
+        with transaction.cursor(handle) as cursor:
+            yield from _scan(cursor, first, last, reverse)
     except DAMAGE as error:
         raise page_error(table, first, error) from error
 
 
-def _scan(transaction: Any, handle: Any, first: bytes, last: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-    with transaction.cursor(handle) as cursor:
-        if reverse:
-            if not (cursor.prev() if last and cursor.set_range(last) else cursor.last()):
-                return
-            for item in cursor.iterprev(True, True):
-                if item[0] < first:
-                    return
-                yield item
-        else:
-            if not (cursor.set_range(first) if first else cursor.first()):
-                return
-            if not last:
-                yield from cursor.iternext(True, True)
-                return
-            for item in cursor.iternext(True, True):
-                if item[0] >= last:
-                    return
-                yield item
+def _scan(cursor: Any, first: bytes, last: bytes, reverse: bool) -> Iterable[tuple[bytes, bytes]]:
+    if reverse:
+        positioned = cursor.prev() if last and cursor.set_range(last) else cursor.last()
+        return takewhile(lambda item: item[0] >= first, cursor.iterprev(True, True)) if positioned else ()
+    if not (cursor.set_range(first) if first else cursor.first()):
+        return ()
+    items: Iterable[tuple[bytes, bytes]] = cursor.iternext(True, True)
+    return takewhile(lambda item: item[0] < last, items) if last else items
 
 
 def read_short_range(

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -90,23 +91,27 @@ class _Cursors:
         return sources
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool) -> Iterator[Item]:
-        """Iterate over the merged items of ``[first, last)``. After a chunk without a live item, seek the next one."""
+        """Iterate over the merged items of ``[first, last)``."""
+        return chain.from_iterable(self._scan_chunks(table, first, last, reverse=reverse))
+
+    def _scan_chunks(self, table: str, first: bytes, last: bytes, *, reverse: bool) -> Iterator[list[Item]]:
+        """Yield the items of `scan` in chunks. After a chunk without a live item, seek the next one."""
         if last and (short := _read_short_range(self.parts, table, first, last)) is not None:
-            yield from sorted(short.items(), reverse=reverse)
+            yield sorted(short.items(), reverse=reverse)
             return
         while True:
             for items, tombstones in _merge_chunks(self.parts, table, first, last, reverse=reverse):
                 self.meter.records += len(tombstones) // ROWS_PER_COST
                 if not items:
                     break
-                yield from items
+                yield items
             else:
                 return
             start, bound = (min(tombstones), first) if reverse else (max(tombstones), last)
             if (item := nearest_in_sources(table, self.of(table), start, bound, reverse=reverse)) is None:
                 return
             if reverse:
-                yield item
+                yield [item]
                 last = item[0]
             else:
                 first = item[0]

@@ -101,14 +101,14 @@ def test_a_restore_makes_no_call_for_each_key(tmp_path: Path) -> None:
         assert count_calls(lambda: restore(store, revision=1, pages=[items])) < 200
 
 
-def test_an_export_passes_each_key_through_only_the_three_generators_of_a_scan(tmp_path: Path) -> None:
+def test_an_export_passes_each_key_through_only_one_generator(tmp_path: Path) -> None:
     items, pages, spec = small_items(5000), list[list[Entry]](), find_protocol("raft")
     with closing(LmdbStore(tmp_path)) as store:
         restore(store, revision=1, pages=[items])
         with closing(StackView([store.view()])) as view:
             calls = count_calls(lambda: pages.extend(export_state("test", spec, view)[1]))
     assert [item for page in pages for item, _ in page] == items
-    assert calls < 4 * len(items)
+    assert calls < 2 * len(items)
 
 
 def test_keys_with_zero_bytes_are_restored() -> None:

@@ -11,6 +11,8 @@ from replica.consensus.interface import Command
 from replica.kv import history_records
 from replica.kv.batches import encode_results, unpack
 from replica.kv.layout import decode_versions
+from replica.kv.machine import StateMachine
+from replica.kv.memory import MemoryStore
 from replica.kv.objects import PlainRegisters
 from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX, Put, Written
 from replica.kv.plain_puts import PlainPuts, encode_written, lone_put_in, plain_puts_in
@@ -95,3 +97,14 @@ def test_versions_of_any_sizes_become_records_that_hold_each_once_and_fit_a_page
     made = [(data, decode_versions(key, data)) for key, data in history_records.as_records(b"key\x00\x01", versions)]
     assert [version for _, held in made for version in held] == versions
     assert all(len(data) <= history_records.RECORD_BYTES_MAX or len(held) == 1 for data, held in made)
+
+
+def test_puts_of_uncached_keys_are_looked_up_together(monkeypatch):
+    lookups, seek_many = [], MemoryStore.seek_many
+    monkeypatch.setattr(MemoryStore, "seek_many", lambda *given: lookups.append(given) or seek_many(*given))
+    history = StateMachine(MemoryStore()).history
+    keys = [b"key %d" % number for number in range(200)]
+    lookups.clear()
+    history.enqueue_puts(PlainPuts(keys, keys))
+    assert [history.latest(key).value for key in keys] == keys
+    assert len(lookups) == 1
