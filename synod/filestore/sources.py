@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from replica.extras import install_command
-from replica.system.platforms import native_path
+from replica.system.platforms import home, native_path
 from synod.filestore.drivers import resolve
 from synod.filestore.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 
@@ -287,8 +287,7 @@ def absolute_uri(location: str, *, directory: bool = False) -> str:
 
 def default_location() -> str:
     """Return the default location of frames, as a URI that ends with a slash."""
-    home = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
-    return absolute_uri(os.environ.get(LOCATION_VARIABLE) or str(Path(home) / "synod" / "data"), directory=True)
+    return absolute_uri(os.environ.get(LOCATION_VARIABLE) or str(home() / "data"), directory=True)
 
 
 def local_path(uri: str) -> Path | None:

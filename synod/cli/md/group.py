@@ -303,7 +303,7 @@ def _print_versions(found: list[Artifact], order_by: str | None, verdicts: Mappi
     from synod.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
     from synod.metadata.runs.scores.ordering import ordered_metric
 
-    headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
+    headings, rows = ["VERSION", "STATE", "ID", "CREATED", "URI", "DIGEST"], [[*_version(each)] for each in found]
     if verdicts:
         headings.insert(2, "VERDICT")
         for row, each in zip(rows, found, strict=True):
@@ -416,7 +416,7 @@ def _changes(before: AnyObject | None, after: AnyObject, complete: bool) -> str:
 
 def _version(of: Artifact) -> tuple[str, ...]:
     state = f"{of.state} (cut off)" if of.is_cut_off else of.state
-    return of.version or "-", state, str(of.id), time_text(of.update_time_ms), of.uri or "-", of.digest or "-"
+    return of.version or "-", state, str(of.id), time_text(of.create_time_ms), of.uri or "-", of.digest or "-"
 
 
 md.add_section("Follow runs", runs, metrics, logs, attempts, tag, move, cancel, sync)

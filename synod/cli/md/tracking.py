@@ -103,6 +103,7 @@ def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any],
         for run in runs:
             assert run.header is not None
             backend = AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend
+            backend.db.uploads_spool = True
             await upload_run(backend, run, independent=independent)
 
     problem = "a store in memory ends with its process; name another with --endpoints"

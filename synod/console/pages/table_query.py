@@ -115,9 +115,9 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
         start = error.source.find(self.filter, 0, len(self.filter) + 1) if self.filter else -1
         return error.position - start if start >= 0 else -1
 
-    async def find(self, metadata: AsyncMetadata, limit: int, *, at: int, page: str | None = None) -> Page:
+    async def find(self, metadata: AsyncMetadata, limit: int, *, at: int | None, page: str | None = None) -> Page:
         """Return the first matches, or those after a page token. Raises as `find` does."""
-        return await metadata.find(
+        return await metadata._finder.find_for_table(
             self.type or None,
             self.full_filter(),
             kind=self.kind,
@@ -125,12 +125,8 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
             limit=limit,
             page=page,
             at=at,
-            deleted=True,
         )
 
     async def revision(self, metadata: AsyncMetadata) -> int:
         """Return the revision to read: ``at``, or the newest at which the query can be answered."""
-        arguments = (self.type or None, self.full_filter())
-        return (
-            await metadata.find(*arguments, kind=self.kind, order_by=self.order, limit=1, at=self.at or None)
-        ).revision
+        return (await self.find(metadata, 1, at=self.at or None)).revision

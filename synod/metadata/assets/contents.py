@@ -9,12 +9,10 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from replica.client import SynodError
 from replica.extras import extra
-from replica.system.platforms import home
 from synod.datasets.interfaces import ANNOTATION, SPLIT
 from synod.metadata.assets.references import Resolver
 from synod.metadata.assets.versions import AssetStore, validate_asset_name
@@ -57,7 +55,6 @@ class ContentStore:
         self._reader, self._writer = reader, writer
         self._assets = assets
         self._resolver, self._tags = resolver, tags
-        self._has_warned_of_home = False
 
     async def open(
         self, ref: str | Ref, *, at: int | None, cache: Cache | None, storage_options: Mapping[str, Any] | None
@@ -280,17 +277,7 @@ class ContentStore:
                 self._writer.add_root(record.root)
                 return RootAccess(record.root, (await locator.locate(None, storage_options, write=True)).options)
             locator.warn_if_private(default_location(), LOCATION_VARIABLE)
-            self._warn_if_outside_home(default_location(), LOCATION_VARIABLE)
         return RootAccess(default_location(), storage_options)
-
-    def _warn_if_outside_home(self, location: str, variable: str) -> None:
-        """Warn once if the user has moved ``SYNOD_HOME``, and the data still go to the home directory."""
-        is_moved = home() != Path("~/.local/share/synod").expanduser()
-        if is_moved and not os.environ.get("XDG_DATA_HOME") and not self._has_warned_of_home:
-            self._has_warned_of_home = True
-            _log.warning(
-                "the data go to %s, which SYNOD_HOME does not move. Set %s to choose a place", location, variable
-            )
 
 
 def _require_no_data_arguments(*, copy: bool | None, add: bool, inherit: bool | None, options: Any, key: Any) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from replica.extras import install_command
 from replica.text.output import html_text, printable
 from replica.text.plurals import counted
-from synod.metadata.model.errors import MissingLibrary
+from synod.metadata.model.errors import InvalidValue, MissingLibrary
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -47,14 +47,17 @@ def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
     return frame if index is None else frame.set_index(index)
 
 
-def mark_incomplete(frame: pd.DataFrame, omitted: str, *, warn: bool) -> pd.DataFrame:
-    """Set ``attrs["complete"]``, and warn the caller of ``to_pandas`` if ``omitted`` describes missing rows."""
+def mark_incomplete(frame: pd.DataFrame, omitted: str, *, partial: bool, is_default_limit: bool) -> pd.DataFrame:
+    """Set ``attrs["complete"]``, and tell the caller of ``to_pandas`` if ``omitted`` describes missing rows.
+
+    A caller who has chosen the limit gets a warning. One who may not know of it gets `InvalidValue`.
+    """
     frame.attrs["complete"] = not omitted
-    if omitted and warn:
-        warnings.warn(
-            f"This frame has only {counted(len(frame), 'row')}. {omitted} Pass partial=True to accept that.",
-            stacklevel=3,
-        )
+    if omitted and not partial:
+        message = f"This result has only {counted(len(frame), 'row')}. {omitted} Pass partial=True to accept that."
+        if is_default_limit:
+            raise InvalidValue(message)
+        warnings.warn(message, stacklevel=3)
     return frame
 
 

@@ -67,6 +67,10 @@ _ISSUED_KEY: Final = re.compile(
 )
 _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--[\w.-]++) (?!-))""")
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
+_CURSOR_PARAMETER: Final = re.compile(
+    r"(?<=[?&])(?:(?:next[_-]?)?page|pagination|continuation)[_-]?token=", re.IGNORECASE
+)
+"""In a URL, the position in a listing. Elsewhere, a page token may give access to a web page."""
 _PRINTED_NAME: Final = re.compile(r"""(?<![\w.-])([\w.-]++)['"]?(?: *: +| += +| {2,}| *[│|] *)(?:(?:Basic|Bearer) )?""")
 _MAY_HAVE_SECRET: Final = re.compile(
     r"token|key|secret|pass|pw|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|aizasy|sig=|signature="
@@ -212,6 +216,8 @@ def _redact_assignments(text: str, names: re.Pattern[str]) -> str:
     parts, copied = [], 0
     for assignment in names.finditer(text):
         name = assignment[1] or assignment[2]
+        if _CURSOR_PARAMETER.match(text, assignment.start()):
+            continue
         # The first test asks whether any value could be a secret under this name.
         if assignment.start() >= copied and is_secret(name, REDACTED * WORD_CHARACTERS_MAX):
             value = _ASSIGNED_VALUE.match(text, assignment.end())

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import wraps
-from typing import TYPE_CHECKING, Any, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, Final, SupportsIndex, overload
 
 import msgspec
 
@@ -17,6 +17,18 @@ from synod.metadata.model import AnyObject, Edge, Execution, MetricSummary, Poin
 
 if TYPE_CHECKING:
     import pandas as pd
+
+LIMIT: Final = 100
+"""The default page size."""
+
+HISTORY_MAX: Final = 1000
+"""The default number of states in a history."""
+
+HOPS: Final = 10
+"""The default depth of a lineage graph."""
+
+NODES_MAX: Final = 100_000
+"""Maximum number of nodes in a lineage graph."""
 
 
 class Page(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,10 +54,11 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame indexed by id, with a column for each property.
 
-        Warns if there are more rows, unless ``partial``.
+        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
         """
         frame = display.to_frame(_object_rows(self.items))
-        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
+        is_default_limit = len(self.items) == LIMIT
+        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
 
     def _repr_html_(self) -> str:
         return display.html_table(_object_rows(self.items), self._omitted())
@@ -74,10 +87,11 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame with a row for each edge.
 
-        Warns if there are more rows, unless ``partial``.
+        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
         """
         frame = display.to_frame(self._rows(), index=None)
-        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
+        is_default_limit = max(self.depth.values()) == HOPS or len(self.nodes) == NODES_MAX
+        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
 
     def _repr_html_(self) -> str:
         return display.html_table(self._rows(), self._omitted())
@@ -114,10 +128,11 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame indexed by revision.
 
-        Warns if there are more rows, unless ``partial``.
+        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
         """
         frame = display.to_frame(_object_rows(self.states), index="revision")
-        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
+        is_default_limit = len(self.states) == HISTORY_MAX
+        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
 
     def _repr_html_(self) -> str:
         return display.html_table(_object_rows(self.states), self._omitted())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Final
 
 from replica.client import AsyncWatch, KeyValue
 from replica.client.errors import Compacted
@@ -13,7 +12,7 @@ from replica.kv.operations import prefix_end
 from synod.metadata.model import Change, Kind, Ref
 from synod.metadata.model.arguments import as_int, id_of
 from synod.metadata.model.errors import InvalidValue, NotFound, StaleRevision
-from synod.metadata.model.results import History
+from synod.metadata.model.results import HISTORY_MAX, History
 from synod.metadata.objects.past_reader import earlier_states, state_at
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.types import TypeCatalog
@@ -21,9 +20,6 @@ from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import LAYOUT_3
 from synod.metadata.storage.reads import FETCHES_MAX
-
-HISTORY_MAX: Final = 1000
-"""The default number of states in a history."""
 
 
 class ChangeReader:

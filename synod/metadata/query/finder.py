@@ -22,7 +22,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_int, as_text, as_tuple, one_of
 from synod.metadata.model.errors import StaleRevision, UnknownProperty
-from synod.metadata.model.results import Page
+from synod.metadata.model.results import LIMIT, Page
 from synod.metadata.objects.params import preview_params
 from synod.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from synod.metadata.query.filters import ATTRIBUTES, check_types, parse
@@ -46,9 +46,6 @@ from synod.metadata.query.suggestions import (
 )
 from synod.metadata.query.syntax import Condition, Field, conditions_in, conjuncts, join
 from synod.metadata.runs.scores.version_metrics import VersionMetrics, summaries_of_version
-
-LIMIT: Final = 100
-"""The default page size."""
 
 LIMIT_MAX: Final = 10_000
 
@@ -88,8 +85,8 @@ class Finder:
             deleted: include the runs that are marked as deleted. A filter that tests that mark includes them anyway.
 
         Raises:
-            FilterError: the filter or order is invalid at ``position``, or no object of the type has the metric,
-                parameter, tag or custom property to order by.
+            FilterError: the filter or order is invalid at ``position``, no object of the type has the parameter,
+                tag or custom property to order by, or none of the matches has the metric.
             UnknownType, UnknownProperty: there is no such type or property.
             StaleRevision: ``at`` or the page's revision has been compacted.
         """
@@ -134,6 +131,23 @@ class Finder:
             await warn_of_unknown_names(self._backend, plan)
         return found
 
+    async def find_for_table(
+        self,
+        type: str | None,
+        filter: str,
+        *,
+        kind: Kind | None,
+        order_by: str,
+        limit: int,
+        page: str | None,
+        at: int | None,
+    ) -> Page:
+        """Return the objects of `find_with_related` alone. Unlike `find`, it accepts an order by an empty column."""
+        found, _ = await self._find_page(
+            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False, is_table=True
+        )
+        return found
+
     async def find_with_related(
         self,
         type: str | None = None,
@@ -151,7 +165,7 @@ class Finder:
         store, which merely viewing a page must not do.
         """
         found, plan = await self._find_page(
-            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True
+            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True, is_table=True
         )
         ids = [each.id for each in found if each.id not in plan.previews]
         known = {each: plan.related.get(each, NO_RELATED_DATA) for each in ids}
@@ -184,6 +198,7 @@ class Finder:
         at: int | None,
         every_metric: bool,
         deleted: bool = True,
+        is_table: bool = False,
     ) -> tuple[Page, QueryPlan]:
         limit = as_int(limit, "limit", least=1, most=LIMIT_MAX)
         type = None if type is None else as_text("a type", type)
@@ -200,7 +215,7 @@ class Finder:
         if found is None:
             found = await self._pages.first_objects(await self._with_unmerged(plan), limit, after)
         if token is None:
-            await check_order(self._backend, plan, found, order, is_shown=every_metric)
+            await check_order(self._backend, plan, found, order, is_shown=is_table)
         next_token = None
         if len(found) > limit:
             found = found[:limit]

@@ -30,7 +30,7 @@ from synod.metadata.model import (
     TypeDef,
 )
 from synod.metadata.model.errors import InvalidValue, NotFound
-from synod.metadata.model.results import Lineage
+from synod.metadata.model.results import NODES_MAX, Lineage
 from synod.metadata.objects.input_records import (
     OF_CHILD,
     PUBLISHED_IN_TAG,
@@ -43,7 +43,7 @@ from synod.metadata.objects.input_records import (
 from synod.metadata.query.candidates import EDGE_BATCH
 from synod.metadata.query.copies import is_copy_of, read_same_files
 from synod.metadata.query.impact_paths import DELETED_RUN, TO_CHILD, TO_PARENT, GraphFacts, Paths, find_uses, name_of
-from synod.metadata.query.lineage import NODES_MAX, LineageWalker
+from synod.metadata.query.lineage import LineageWalker
 from synod.metadata.query.untraced import describe_orphans, describe_unversioned_uses
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.index_keys import entry_owner

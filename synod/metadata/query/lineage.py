@@ -14,16 +14,13 @@ from replica.kv.operations import prefix_end
 from synod.metadata.backend import Backend
 from synod.metadata.model import AnyObject, Edge, Execution, Ref
 from synod.metadata.model.arguments import as_int, as_text, id_of, one_of
-from synod.metadata.model.results import Lineage
+from synod.metadata.model.results import HOPS, NODES_MAX, Lineage
 from synod.metadata.query.candidates import EDGE_BATCH, CandidateScanner
 from synod.metadata.query.finder import Finder
 from synod.metadata.runs.attempts.forks import read_forks, read_sources
 from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.id_scan import has_keys
 from synod.metadata.storage.keys import EdgeCode
-
-NODES_MAX: Final = 100_000
-"""Maximum number of nodes in a lineage graph."""
 
 FORK_ROLE: Final = "fork"
 
@@ -60,7 +57,7 @@ class LineageWalker:
         ref: Ref,
         *,
         direction: Direction = "both",
-        hops: int = 10,
+        hops: int = HOPS,
         stop: str = "",
         at: int | None = None,
         nodes_max: int = NODES_MAX,

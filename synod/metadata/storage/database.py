@@ -145,6 +145,8 @@ class Database:
         self.keys = Keys(prefix)
         self.artifact_root = RootLocator(store, prefix)
         self.actor = as_text("an actor", actor) if actor is not None else _default_actor()
+        self.uploads_spool = False
+        """A spooled run has trained already, so it gets the store that it names, even under a mistaken prefix."""
         options = store.options
         self.user: str | None = None if options.token or options.user or options.tls_certificate else ""
         """The authenticated user, for the audit log; None until the first audited write has asked a replica."""
@@ -215,7 +217,9 @@ class Database:
                     got = await self.store.read(Get(key))
                 is_new = isinstance(got, Got) and got.item is None
                 if is_new and (mistake := await find_mistake(self.store, self.keys.prefix.decode())):
-                    raise InvalidValue("{}. {}".format(*mistake))
+                    if not self.uploads_spool:
+                        raise InvalidValue("{}. {}".format(*mistake))
+                    logger.warning("%s, so one is created for the spooled run. %s", *mistake)
                 while isinstance(got, Got) and got.item is None:
                     # Only a protocol with store-wide revisions supports `Unchanged`. Any other rejects the whole
                     # transaction, so nothing is written.

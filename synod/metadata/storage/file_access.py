@@ -238,9 +238,22 @@ def require_inside(root: str, file: Source) -> Source:
 
 
 def leads_to_other_store(path: str, real: str) -> bool:
-    """Return True if a path in one key prefix's directory is really in another's. Both are relative to their root."""
-    named, found = (_STORE_DIRECTORY.match(f"/{each}") for each in (path, real))
-    return named is not None and found is not None and named["tag"].lower() != found["tag"].lower()
+    """Return True if a path is really on the other side of the boundary of a key prefix's directory.
+
+    What lies outside those directories may belong to any store, as the directories of MLflow's runs do.
+    """
+    named, found = (_STORE_DIRECTORY.search(f"/{each}") for each in (path, real))
+    return (named and named["tag"].lower()) != (found and found["tag"].lower())
+
+
+def require_same_store(location: str) -> None:
+    """Raise `UnsafeName` if a symbolic link leads from a location out of its key prefix's directory. Blocks."""
+    from synod.filestore.errors import UnsafeName
+
+    if location.startswith("/"):
+        real = os.path.realpath(native_path(location)).replace(os.sep, "/")
+        if leads_to_other_store(location, real):
+            raise UnsafeName(f"a symbolic link leads out of the store's directory, so the files stay in {real}")
 
 
 def is_in_roots(location: str, roots: tuple[str, ...]) -> bool:

@@ -28,7 +28,7 @@ from synod.filestore.remote import write_bytes
 from synod.filestore.sources import Source
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.addresses import root_uri
-from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.file_access import StoreAccess, require_same_store
 from synod.metadata.storage.file_paths import STORES, hash_path, to_location
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.traces.model import Span, SpanBatch, TraceRecord
@@ -130,6 +130,7 @@ class TraceFiles:
         """Remove the files of batches, if they exist."""
         for batch in batches:
             for file in self.stored(self.batch_path(batch)):
+                require_same_store(file.location)
                 file.remove([""], lambda: None)
 
     def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:

@@ -110,9 +110,9 @@ def test_more_runs_than_a_page_take_no_more_requests(md, meter, where):
     counts.check("synod.runs", costs[101])
     assert costs[101].records - costs[2].records == 99 * 7  # membership, run, two parameters, two tags, metric
     page = md.find(RUN_TYPE)
-    with pytest.warns(UserWarning, match="only 100 rows. There are more") as caught:
+    with pytest.raises(synod.InvalidValue, match=r"only 100 rows\. There are more"):
         page.to_pandas()
-    assert caught[0].filename == __file__
+    assert len(page.to_pandas(partial=True)) == 100
     assert md.find(RUN_TYPE, page=page.next).to_pandas().attrs["complete"]
 
 
@@ -123,8 +123,9 @@ def test_every_cut_result_says_so(lab, meter):
     lab.put_output(training, model)
     lab.update(data, properties={"rows": 1})
     for result in (lab.find(limit=1), lab.lineage(model, hops=1), lab.history(data, limit=1)):
-        with pytest.warns(UserWarning, match="more"):
+        with pytest.warns(UserWarning, match="more") as caught:
             result.to_pandas()
+        assert caught[0].filename == __file__
         assert not result.to_pandas(partial=True).attrs["complete"]
         assert "re more" in result._repr_html_()
 

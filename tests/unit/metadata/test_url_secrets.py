@@ -80,6 +80,12 @@ async def test_an_import_from_mlflow_is_masked_and_can_be_repeated(store, tmp_pa
     assert leaks([item async for item in store.metadata.store.range("")]) == []
 
 
+def test_the_cursor_of_a_listing_is_no_secret():
+    url = "https://host/a?page_token=abcdefghijklmnopqrstuvwxyz&pageToken=abc&continuation-token=abc&token="
+    assert redact_urls(f"{url}abc") == f"{url}REDACTED"
+    assert redaction.redact("page_token", "abc") == "REDACTED"  # outside a URL, it may give access to a web page
+
+
 def test_a_url_in_json_ends_at_its_quotation_mark():
     text = json.dumps({"a": ["http://host", "x@y"], "b": "http://host:80", "c": "x@y"}, separators=(",", ":"))
     assert redact_urls(text) == text

@@ -14,6 +14,7 @@ from synod.metadata.maintenance.space.reports import Deletion, Reason, Size
 from synod.metadata.model import now_ms
 from synod.metadata.storage.batching import IN_FLIGHT, map_concurrently
 from synod.metadata.storage.database import reclaiming
+from synod.metadata.storage.file_access import require_same_store
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.id_scan import distinct_ids
 from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
@@ -178,6 +179,7 @@ class TraceDeleter:
         """Remove the given files of a directory, by default all, unless there is a reason to leave them."""
 
         def remove() -> list[int]:
+            require_same_store(directory.location)
             chosen = {name: file.size for name, file in directory.files().items()} if sizes is None else sizes
             if chosen and reason is None and not self._report.dry_run:
                 directory.remove(chosen, lambda: None)

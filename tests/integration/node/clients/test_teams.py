@@ -171,6 +171,16 @@ def test_python_creates_no_store_in_place_of_a_teams(cluster):
     assert all(map(open_metadata, ("md/", "speech/", "teams/vision/md/", "teams/vision/scratch/")))
 
 
+def test_a_spool_is_uploaded_although_its_prefix_is_a_teams_name(cluster, monkeypatch, tmp_path):
+    cluster("team add vision")
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "spool"))
+    with monkeypatch.context() as offline:
+        offline.setenv("SYNOD_OFFLINE", "1")
+        synod.start_run("trained", prefix="vision/").finish()
+    cluster(f"md sync --endpoints {os.environ['SYNOD_ENDPOINTS']}")
+    assert synod.get_run("trained", prefix="vision/").state == "COMPLETE"
+
+
 def test_a_member_who_has_not_selected_the_team_learns_how(cluster):
     cluster("team add vision")
     (ada,) = cluster("team add-member vision ada")

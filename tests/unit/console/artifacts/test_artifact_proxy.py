@@ -111,6 +111,20 @@ async def test_no_symbolic_link_leaves_the_root(proxy):
     assert (proxy.root.parent / "secret").read_text() == "secret"
 
 
+@pytest.mark.parametrize("step", [1, -1])
+def test_no_symbolic_link_leads_into_or_out_of_a_stores_directory(tmp_path, step):
+    link, target = (f"stores/{'a' * 16}-{'b' * 16}/run", "1/run")[::step]
+    (tmp_path / target).mkdir(parents=True)
+    (tmp_path / target / "file").write_text("secret")
+    (tmp_path / link).parent.mkdir(parents=True)
+    (tmp_path / link).symlink_to(tmp_path / target)
+    root = ArtifactRoot(str(tmp_path))
+    for call in (root.open, root.create, root.delete):
+        with pytest.raises(UnsafeName, match="another store"):
+            call(f"{link}/file")
+    assert root.stat(f"{target}/file").size == 6
+
+
 @pytest.mark.parametrize(
     ("name", "media_type"),
     [

@@ -113,6 +113,14 @@ async def test_a_native_filter_in_the_terms_of_mlflow_is_refused(console, ids, s
         await console.md.find(kind="execution", filter=source)
 
 
+async def test_a_table_whose_runs_lack_the_metric_of_its_order_is_exported_and_grouped(console, ids):
+    await console.md.log_metrics(ids["a"], {"acc": [(0, 1.0)]})
+    query = {"filter": "name != 'a'", "order": "-metrics.acc"}
+    assert sorted(names_in(await console.get("/runs", params=query))) == ["b", "c"]
+    assert (await console.get("/runs.csv", params=query)).status_code == 200
+    assert (await console.get("/runs", params=query | {"group": "params.lr"})).status_code == 200
+
+
 async def test_a_number_that_was_logged_as_one_stays_beside_text(console):
     pytest.importorskip("pandas")
     for value in (0.5, "sqrt"):

@@ -340,6 +340,15 @@ async def test_a_trace_cannot_name_files_outside_its_directory(site):
     assert "another store" in (await site.http.get(V3 + "get-trace-artifact", params={"request_id": ONE})).text
 
 
+async def test_a_deletion_follows_no_link_out_of_the_stores_directory(site, tmp_path):
+    await log_with_image(site.other, ONE)
+    (uploads,) = site.root.glob("stores/*/traces/files")
+    uploads.symlink_to(elsewhere := uploads.rename(tmp_path / "elsewhere"))
+    report = await site.md.delete(int(site.experiment), cascade=True)
+    assert [file.read_bytes() for file in elsewhere.rglob("image")] == [b"pixels"]
+    assert "symbolic link" in report.errors[0]
+
+
 async def test_retention_deletes_old_traces_with_their_files(site):
     await log_with_image(site.other, TWO, now_ms())
     kept = files(site.root)

@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 import synod
 from synod.cli import main
+from synod.cli.md import group
 
 
 @pytest.fixture
@@ -75,3 +76,10 @@ def test_an_archived_version_does_not_return_unnoticed(md, run, caplog):
 def test_a_list_does_not_call_a_purged_version_the_latest(md, run):
     md.purge(md.archive("net@2"))
     assert CliRunner().invoke(main, ["md", "versions"]).output.splitlines()[1].split() == ["model", "net", "1", "2"]
+
+
+def test_a_table_of_versions_shows_when_each_was_created(md, run, monkeypatch):
+    md.archive("net@1")
+    monkeypatch.setattr(group, "time_text", str)
+    heading, row, _ = CliRunner().invoke(main, ["md", "versions", "net"]).output.splitlines()
+    assert dict(zip(heading.split(), row.split(), strict=True))["CREATED"] == str(md.resolve("net@1").create_time_ms)

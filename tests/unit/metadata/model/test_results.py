@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from synod.metadata import MissingLibrary
+from synod.metadata import InvalidValue, MissingLibrary, Page
 
 
 @pytest.fixture
@@ -21,6 +21,18 @@ def test_objects_fit_on_a_line(runs):
     page = runs.find("Train", limit=2)
     assert repr(page[1]) == f"<Execution Train:r1 id={page[1].id} COMPLETE epochs=1>"
     assert repr(page) == f"<Page of 2 at revision {page.revision}, and there are more>"
+
+
+def test_a_result_that_a_default_limit_has_cut_is_no_frame(lab):
+    chain = [lab.put_artifact("Data")]
+    for _ in range(6):
+        chain += [lab.put_execution("Train"), lab.put_artifact("Data")]
+        lab.put_input(chain[-2], chain[-3])
+        lab.put_output(chain[-2], chain[-1])
+    for result in (lab.lineage(chain[-1]), Page(items=(chain[0],) * 100, revision=1, next="token")):
+        with pytest.raises(InvalidValue, match="partial=True"):
+            result.to_pandas()
+        assert not result.to_pandas(partial=True).attrs["complete"]
 
 
 def test_results_convert_to_dataframes(runs):
