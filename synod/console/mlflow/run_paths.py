@@ -63,7 +63,10 @@ class ProxyPaths:
         return 0, ""
 
     async def private_path(self, owner: RunPath) -> str:
-        """Return the place of a path in its run's private directory."""
+        """Return the place of a path in its run's private directory, ``stores/STORE/RUN/HASH/artifacts``.
+
+        Uploads go there if a key or a native id gives several runs one artifact URI, or if a team may not write to it.
+        """
         return join(private_directory(await self._backend.files.identity.ensure(), owner.run), owner.name)
 
     async def is_recorded(self, owner: RunPath, stored: str) -> bool:

@@ -2,6 +2,10 @@
 
 That is the directory in which they already are, whichever API logged them. Only a source that mixes several uploads is
 copied, to a new one.
+
+The manifest is built from the uploads' registrations and from native manifests, on condition that no registration
+changes. After three conflicts, the files are listed after the commit instead. With one directory as its URI, the
+version's one reference protects its files from the `gc` of every release.
 """
 
 from __future__ import annotations

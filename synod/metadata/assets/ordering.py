@@ -2,6 +2,10 @@
 
 What was logged while connected is ordered by its commits, so no clock decides. What was logged while disconnected is
 placed by its `Stamp`, which is the same in whatever order the spools are synced.
+
+A run's outputs sort by attempt and then by revision. Only those that were uploaded from a spool after its process had
+ended sort by time and spool. The outputs of an attempt that is uploaded after its successor get `LATE_PROPERTY`, and a
+creation time between those of the outputs before and after them.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ One transaction appends a metric's points and raises its *watermark*, the revisi
 ignore the metric in rows up to that revision, so a merge of many metrics may stop between any two transactions. The
 rows are deleted last, oldest first. Any client may merge at any time, but a writer maintains only the objects that it
 writes to: it stores their tail summaries, and merges a tail when that is worth its cost. `sweeper` merges the rest.
+
+Merges, truncation and conversion require that the object's columns and summaries are unchanged, so they conflict with
+each other, but not with uploads. A writer merges in the background, and waits only once its tail is twice the due size.
+Upkeep is thus constant for each point: it is read back once for a tail summary, and once for the merge.
 """
 
 from __future__ import annotations

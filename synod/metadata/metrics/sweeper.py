@@ -5,6 +5,11 @@ next sweep is due when the mark is `IDLE_S` old, so it never touches a run that 
 lease keeps other processes from repeating the work. If its holder dies, the mark stays due, and another continues.
 
 Neither the lock nor the clock is needed for correctness: concurrent merges conflict, and one starts again.
+
+A console looks whether a sweep is due through a connection that may write. Without a console, a client looks when a
+search by metric or a `log_metrics` finds many tails. The search sweeps in the background, and `log_metrics` first
+merges a few objects itself, since its process may be about to exit. `reap` and the end of an import merge all tails
+without a lease.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ the place where the root was. The clients of one store may have different roots,
 reader resolves the path against its own root if the files have moved there, and otherwise against the recorded one.
 
 Artifacts of users' types keep their URI as given. Only those can have an index of URIs, so no index depends on a root.
+
+The stored form is ``00 PATH 00 ROOT``. It needs no other key to be decoded, so histories and watches resolve it too.
 """
 
 from __future__ import annotations

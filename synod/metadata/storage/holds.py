@@ -1,4 +1,7 @@
-"""Holds: leases that defer automatic compaction, for a read of one revision that may outlast the retention time."""
+"""Holds: leases that defer automatic compaction, for a read of one revision that may outlast the retention time.
+
+A hold is recognized by its id, which lies in a reserved range.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,11 @@
 
 Ids and names only yield candidates. A candidate is the record's object if it has the record's uid (`provenance`) or,
 where an earlier release made a copy without one, the record's immutable fields. Contrary evidence overrules both.
+
+The candidates are the objects that are listed under the uid, that have the id in the uid, or that have the source's id,
+the external id or a run's name. The immutable fields are the type, the creation time and the external id. Contrary
+evidence is a different first attempt, digest of a published draft or template, or different fields in objects that were
+never updated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Imports aliases and stages. One that the store has ever set is its decision, and stays, also if it was withdrawn."""
+"""Imports aliases and stages. One that the store has ever set is its decision, and stays, also if it was withdrawn.
+
+The history shows whether it was ever set. For releases that keep none, the sign is a call in the audit log that no
+current alias explains.
+"""
 
 from __future__ import annotations
 

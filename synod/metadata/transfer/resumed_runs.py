@@ -1,4 +1,8 @@
-"""Imports the points and attempts of a run that was resumed, in the source or here. `attempts.copy_merge` decides."""
+"""Imports the points and attempts of a run that was resumed, in the source or here. `attempts.copy_merge` decides.
+
+The target has hidden or corrected a point if it has an attempt that the source lacks, or a later point for the same
+step. After a resume by a release that records no attempt, the points of an older source arrive hidden.
+"""
 
 from __future__ import annotations
 

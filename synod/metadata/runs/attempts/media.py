@@ -1,6 +1,8 @@
 """A run's media in the store: the tags by which MLflow's UI finds them, and how a resume hides them.
 
 A hidden file is no object any more. Its record moves under its attempt, and its bytes stay until `gc` frees them.
+
+A resume hides the media after the points, and before it clears its step from the fence key.
 """
 
 from __future__ import annotations
