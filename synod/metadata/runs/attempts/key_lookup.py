@@ -169,8 +169,8 @@ class _KeyLookup:
             runs, starts_over = [run for run in runs if await self._lacks_beginning(run)], False
         if not runs or (not self._joining and (starts_over or (has_parent and not parent))):
             return None
-        ids = sorted({parent}.union(*parents.values()) - {0})
         if has_parent:
+            ids = sorted({parent}.union(*parents.values()) - {0})
             keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
             keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
             runs = [run for run in runs if not parents[run.id] or keyed.isdisjoint([parent, *parents[run.id]])]
@@ -179,15 +179,25 @@ class _KeyLookup:
                 return run
         if starts_over or not runs:
             return None
+        return await self._choose_alike(parent, runs, parents)
+
+    async def _choose_alike(
+        self, parent: int, runs: list[AnyObject], parents: dict[int, list[int]]
+    ) -> AnyObject | None:
+        """Return the newest run whose parent has the name and experiments of the new one, or else the only run."""
+        backend, revision, step = self._backend, self._revision, self._attempt.step
+        ids = sorted({parent}.union(*parents.values()) - {0})
+        # Of several, any may be another job's. A rank only waits for its rank 0, so it cannot take the wrong one.
+        only = runs[0] if len(runs) == 1 or self._joining else None
         if not parent:
-            return runs[0]
+            return only
         contexts = await self._backend.reader.neighbour_ids(ids, EdgeCode.CONTEXTS, self._revision)
         looks = {
             each.id: (each.name, contexts[each.id]) for each in await backend.reader.read_stored(ids, revision) if each
         }
         alike = (run for run in runs if all(looks[each] == looks.get(parent) for each in parents[run.id]))
         # Without a step, nothing says that the job has a checkpoint, so the parents must look alike.
-        return next(alike, None if step is None else runs[0])
+        return next(alike, None if step is None else only)
 
     async def _lacks_beginning(self, run: AnyObject) -> bool:
         """Return True if a run begins with a later attempt from a checkpoint, which would have resumed this one."""

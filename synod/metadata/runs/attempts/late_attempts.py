@@ -6,12 +6,11 @@ continues after the last one, so its default steps move when an earlier attempt 
 
 from __future__ import annotations
 
-import logging
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import filterfalse
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,8 +23,7 @@ from synod.metadata.runs.attempts.history import HistoryEdit, RunHistory, edit_h
 from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY, attempt_of, hide_media, move_media, read_media
 from synod.metadata.runs.attempts.records import SUPERSEDED, StoredAttempt, cut_steps
 from synod.metadata.storage.keys import ArchiveSection, EdgeCode
-
-_logger: Final = logging.getLogger("synod.tracking")
+from synod.metadata.storage.transaction import TransactionBuilder
 
 
 def place_first_steps(
@@ -148,34 +146,35 @@ class _MergePlanner:
                 last_steps[attempt] = max(point.step, last_steps.get(attempt, point.step))
         edit.write_attempts(each for each in with_gaps(placed, last_steps) if each not in placed)
         edit.write(dict.fromkeys(history.section(ArchiveSection.LATE)))
-        # Media are objects, which no journal covers. They change first, so that a repetition finds what is left.
+        # No journal covers media and versions. They change first, so that a repetition finds what is left.
         await self._merge_media(media, placed, merge)
-        await self._warn_of_versions(placed)
+        await self._move_versions(placed)
         return edit
 
-    async def _warn_of_versions(self, placed: Sequence[StoredAttempt]) -> None:
-        """Name the versions of the attempts whose default steps move. A version does not say if its step was one."""
-        history = self._history
-        shifts = {
-            new.id: (new.first_step or 0) - old.first_step
-            for old, new in zip(history.attempts, placed, strict=True)
-            if old.first_step is not None and old.first_step != new.first_step
-        }
-        if not shifts:
-            return
-        names = defaultdict(list)
-        for output in await self._backend.reader.neighbours(history.run, EdgeCode.OUTPUTS, history.revision, Artifact):
-            if output.step is not None and output.state != PURGED:
-                names[find_owner(output, history.attempts).id].append(output.name or output.label)
+    async def _move_versions(self, placed: Sequence[StoredAttempt]) -> None:
+        """Move the versions that were saved at a default step along with the points of their attempt."""
+        backend, history = self._backend, self._history
         with_defaults = {entry.attempt for name in self._defaults.names for entry in self._defaults.entries(name)}
-        for attempt in sorted(shifts.keys() & names.keys() & with_defaults):
-            _logger.warning(
-                "run %s: the default steps of an attempt that was synced earlier have moved by %s, but the steps of %s "
-                "have not. To avoid this, sync the spools of a run together, or log with step=",
-                history.run.id,
-                shifts[attempt],
-                ", ".join(names[attempt]),
-            )
+        first_steps = {
+            new.id: new.first_step or 0
+            for old, new in zip(history.attempts, placed, strict=True)
+            if old.first_step != new.first_step and new.id in with_defaults
+        }
+        if not first_steps:
+            return
+
+        async def move(identity: int, step: int, txn: TransactionBuilder) -> None:
+            before = await backend.assets.read_artifact(txn, identity)
+            if before.state != PURGED and before.step != step:
+                await backend.writer.replace(txn, before, replace(before, step=step))
+
+        for output in await backend.reader.neighbours(history.run, EdgeCode.OUTPUTS, history.revision, Artifact):
+            offset, attempt = output.custom.get(DEFAULT_STEP_PROPERTY), find_owner(output, history.attempts).id
+            if output.asset and type(offset) is int and attempt in first_steps:
+                await backend.db.transact(
+                    "update", partial(move, output.id, first_steps[attempt] + offset), reading=True
+                )
+                self._progress()
 
     async def _read_metric(self, name: str) -> tuple[list[Entry], list[Entry], list[bool]]:
         """Return the stored and the late points, and for each of them whether it has a default step."""

@@ -28,6 +28,7 @@ from synod.metadata.model import (
     now_ms,
 )
 from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
+from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.runs.scores.later_values import move_notes
@@ -108,6 +109,7 @@ class OutputRegistrar:
                 await self._rename_hidden(backend, txn, run, record)
             await backend.models.write_output(txn, run, aside or name, None, **fields)
             return
+        fields["properties"] = fields["properties"] | _describe_default_step(record)
         fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
         version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
         self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
@@ -300,3 +302,8 @@ def _explain_withheld(
             f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
         )
     return warnings
+
+
+def _describe_default_step(record: LoggedFile) -> dict[str, Any]:
+    """Return the property by which a version follows its attempt's steps, if an earlier attempt arrives late."""
+    return {DEFAULT_STEP_PROPERTY: record.checkpoint.step} if record.checkpoint.relative else {}

@@ -195,18 +195,20 @@ async def test_every_order_of_syncs_gives_the_same_attempts(job, monkeypatch, tm
         assert states[-1] == states[0], order
 
 
-def test_a_version_that_stays_behind_the_default_steps_of_its_attempt_is_named(job, monkeypatch, tmp_path, caplog):
+@pytest.mark.parametrize("order", ["12", "21"])
+def test_a_version_follows_the_default_steps_of_its_attempt(job, monkeypatch, tmp_path, order):
     (weights := tmp_path / "weights").write_text("w")
     for number in (1, 2):
         monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(number)))
         run = job.start(offline=True)
         run.log_metrics({"loss": number})
         run.log_model(weights, f"net{number}")
+        run.log_model(weights, f"stated{number}", step=0)
         run.finish(PREEMPTED)
-    job.sync(tmp_path / "2")
-    job.sync(tmp_path / "1")
+    for name in order:
+        job.sync(tmp_path / name)
     assert [point.step for point in job.md.metric(job.run, "loss")] == [0, 1]
-    assert "have moved by 1, but the steps of net2@1 have not" in caplog.text
+    assert [job.md.resolve(f"{name}@1").step for name in ("net1", "net2", "stated2")] == [0, 1, 0]
 
 
 def test_default_steps_of_media_follow_an_attempt_that_arrives_late(job, monkeypatch, tmp_path):

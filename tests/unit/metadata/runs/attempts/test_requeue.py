@@ -102,15 +102,15 @@ def test_the_key_of_a_child_belongs_to_its_parent(job, offline):
     assert (found["fold of a"], found["fold of b"]) == ([[1, 3]], [[2, 4]])
 
 
-def test_a_child_of_parents_without_keys_continues_the_newest_one_but_empties_none(job, caplog):
-    for name, step, value in [("a", 0, 1), ("b", 0, 2), ("c", 1, 3), ("d", None, 4)]:
+def test_a_child_of_parents_without_keys_continues_only_a_run_that_must_be_its_own(job, caplog):
+    for name, step, value in [("a", 0, 1), ("b", 1, 2), ("c", 0, 3), ("d", 1, 4), ("e", None, 5)]:
         with job.start(name=name, key=None) as parent, job.start(name="rank 1", key=None) as other_parent:
             child = log(job.start(parent=parent, step=step, attempt=name, rank=0), [value] * 2)
             with job.start(parent=other_parent, step=step, attempt=name, rank=1) as rank:
                 assert rank.id == child.id
             child.finish(PREEMPTED)
     found = children_losses(job)
-    assert [found[name] for name in "abcd"] == [[[1, 1]], [[2, 3, 3]], [], [[4, 4]]]
+    assert [found[name] for name in "abcde"] == [[[1, 2, 2]], [], [[3, 3]], [[4, 4]], [[5, 5]]]
     assert caplog.text.count("Give the parent a key") == 1
 
 
@@ -197,6 +197,16 @@ def test_a_child_prefers_the_parent_that_looks_like_its_own(job):
             children.append(log(job.start(parent=parent, step=step), [value] * 2))
             children[-1].finish(PREEMPTED)
     assert [losses(job, child.id) for child in children[:2]] == [[1, 3, 3], [2, 2]]
+
+
+def test_a_run_without_a_parent_chooses_none_of_several_children(job):
+    children = []
+    for name in "ab":
+        with job.start(name=name, key=None) as parent:
+            children.append(log(job.start(parent=parent, step=0), [1, 1]))
+            children[-1].finish(PREEMPTED)
+    log(job.start(step=1), [2]).finish(PREEMPTED)
+    assert [losses(job, child.id) for child in children] == [[1, 1], [1, 1]]
 
 
 def test_a_run_without_a_parent_empties_no_child(job):

@@ -54,7 +54,7 @@ def test_versions_have_the_values_of_their_time_and_sort_by_them(job, weights, t
     assert (version.step, version.metrics, sorted(version.properties)) == (
         1,
         {"val/loss": 0.125},
-        ["synod.content", "synod.scoring"],
+        ["synod.content", *["synod.default_step"] * offline, "synod.scoring"],
     )
     with pytest.raises(InvalidValue, match="they have val/loss"):
         steps(job, order_by="metrics.loss")
