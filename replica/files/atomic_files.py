@@ -45,24 +45,24 @@ class AtomicFile:
         strict: bool = False,
         temporary_name: str = "",
     ) -> None:
-        self._path = os.fspath(path)
-        self._directory = os.path.dirname(self._path) or "."
+        self.path = os.fspath(path)
+        self._directory = os.path.dirname(self.path) or "."
         self._durable = durable
         self._flush_directory = flush_path if strict else flush_directory
         self._unlink_on_close = not temporary_name
         name = temporary_name or f"{TEMPORARY_PREFIX}{os.urandom(8).hex()}{TEMPORARY_SUFFIX}"
         self.temporary = os.path.join(self._directory, name)
-        previous = _stat_regular_file(self._path)
+        previous = _stat_regular_file(self.path)
         flags = os.O_WRONLY | os.O_CREAT | O_BINARY | (os.O_TRUNC | O_NOFOLLOW if temporary_name else os.O_EXCL)
         try:
             descriptor = os.open(self.temporary, flags, mode if previous is None else 0o600)
         except OSError as error:
-            error.filename = self._path  # the temporary name means nothing to the user
+            error.filename = self.path  # the temporary name means nothing to the user
             raise
         self.file: BinaryIO = os.fdopen(descriptor, "wb")
         try:
             if previous is not None and hasattr(os, "fchown"):
-                _copy_access(descriptor, previous, self._path)
+                _copy_access(descriptor, previous, self.path)
         except BaseException:
             self.close()
             raise
@@ -73,7 +73,7 @@ class AtomicFile:
             self.file.flush()
             flush(self.file.fileno())
         self.file.close()
-        os.replace(self.temporary, self._path)
+        os.replace(self.temporary, self.path)
         self._unlink_on_close = False
         if self._durable:
             self._flush_directory(self._directory)

@@ -233,6 +233,8 @@ class _StagedUpload:
 class _LocalFiles:
     def __init__(self, root: str) -> None:
         self._root = root
+        self._last_published: tuple[str, tuple[int, int] | None] = "", None
+        """The path and the `_identify` of a file whose directories are all durable."""
 
     def _resolve(self, path: str) -> str:
         real = os.path.realpath(os.path.join(self._root, path))
@@ -274,11 +276,16 @@ class _LocalFiles:
         return create_file(self._resolve(path))
 
     def publish(self, staged: AtomicFile, path: str) -> None:
-        directory = os.path.dirname(self._resolve(path))
         staged.commit()
-        while len(directory) > len(self._root):  # any of the directories may be new
+        directory, (sibling, identity) = os.path.dirname(staged.path), self._last_published
+        # Any of the directories may be new, unless a file for which they were all flushed is still there.
+        if identity and os.path.dirname(sibling) == directory and _identify(sibling) == identity:
+            return
+        identity = _identify(staged.path)
+        while len(directory) > len(self._root):
             directory = os.path.dirname(directory)
             flush_path(directory)
+        self._last_published = staged.path, identity
 
     def delete(self, path: str) -> None:
         parent, _, name = path.rpartition("/")
@@ -289,6 +296,14 @@ class _LocalFiles:
                 shutil.rmtree(target)
             else:
                 os.unlink(target)
+
+
+def _identify(path: str) -> tuple[int, int] | None:
+    """Return what tells a file from a later one at its path, or None if there is none."""
+    with suppress(OSError):
+        status = os.stat(path)
+        return status.st_ino, status.st_ctime_ns
+    return None
 
 
 class _RemoteFiles:
