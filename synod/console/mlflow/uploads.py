@@ -51,6 +51,8 @@ class _LastUpload(NamedTuple):
 
     path: str
     reads: KnownReads
+    was_new: bool
+    """Whether it replaced no file. The next one then probably replaces none either, which saves it a read."""
 
 
 class ArtifactUploads:
@@ -166,8 +168,11 @@ class Upload:
         last = self._recent.pop(file.name, None) if file else None
         known = last.reads if last and last.path != path else None  # they show their own file as locked
         prefetch = [self._backend.keys.external(file.name), *file_keys(self._backend, file)] if file else []
-        if file and known and (run := known.keys.get(prefetch[0])):
-            prefetch += run_keys(self._backend, int(run.value), file.inner, f"/{path}")
+        if file and last and known and (run := known.keys.get(prefetch[0])):
+            run_key, record_key = run_keys(self._backend, int(run.value), file.inner, f"/{path}")
+            prefetch += run_key, record_key
+            if last.was_new:
+                known = known.assuming_absent((self._backend.keys.registration(file), record_key))
         self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
         """Where in the root the file goes."""
@@ -199,7 +204,9 @@ class Upload:
                     await self._digests.run(self._record_digest(), self._stored, wait_s)
             raise
         if self._run_file and self._lock.known:
-            self._recent[self._run_file.name] = _LastUpload(self._path, self._lock.known)
+            registration = self._lock.known.keys.get(self._backend.keys.registration(self._run_file))
+            was_new = registration is not None and registration.version == 1
+            self._recent[self._run_file.name] = _LastUpload(self._path, self._lock.known, was_new)
         if old_spans is not None:
             await note_replacement(self._store.traces, self._stored)
         if is_unread:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from replica.client import Compare, Delete, KeyValue, Put, Unchanged
@@ -15,6 +15,10 @@ class KnownReads(NamedTuple):
     revision: int
     keys: Mapping[bytes, KeyValue | None]
     prefixes: Mapping[bytes, Sequence[KeyValue]]
+
+    def assuming_absent(self, keys: Iterable[bytes]) -> KnownReads:
+        """Also take the unknown ones of some keys to be absent. That is safe, as a stale attempt compares its reads."""
+        return self._replace(keys={**dict.fromkeys(keys), **self.keys})
 
     def after(self, committed: Transaction, revision: int) -> KnownReads:
         """Return those that a transaction has compared, as of the revision of its commit."""

@@ -1,6 +1,6 @@
 """What the transactions of an upload will probably read, so that it takes few messages. No result depends on it.
 
-A run's first small file takes 7 messages in place of 16, which saves a quarter of its CPU time. The next ones take 3.
+A run's first small file takes 7 messages in place of 16, which saves a quarter of its CPU time. The next ones take 2.
 """
 
 from __future__ import annotations
