@@ -10,6 +10,7 @@ import pytest
 
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata, Metadata
+from synod.metadata.model.errors import FilterError
 from synod.metadata.query import candidates, index_cache, indexes, pages, range_cache
 from synod.metadata.query.index_cache import IndexCache
 from tests.support.sweeps import sweep
@@ -140,6 +141,11 @@ def test_pages_match_a_naive_evaluation_under_concurrent_writes(md, monkeypatch,
         md.find(type_name, text, kind="execution", limit=1)
         md.store.call(lambda _: md._async.columns.wait_loaded())
         expected = runs.expected(predicate, type_name, order)
+        first = runs.value(expected[0], order.removeprefix("-")) if expected else 0
+        if "metrics." in order and (first is None or math.isnan(first)):
+            with pytest.raises(FilterError, match="none of the selected runs has the metric"):
+                md.find(type_name, text, kind="execution", order_by=order, limit=limit)
+            continue
         found, token = [], None
         while True:
             page = md.find(type_name, text, kind="execution", order_by=order, limit=limit, page=token)
@@ -175,7 +181,12 @@ async def test_concurrent_queries_and_writes_do_not_interfere(monkeypatch, chang
                 await asyncio.sleep(0)
             text = " AND ".join(f"metrics.{each} > 0.3" for each in draw.sample("abc", draw.randint(1, 3)))
             order, limit = draw.choice(["id", "-created", "metrics.a.last", "-metrics.a.last"]), draw.randint(1, 5)
-            page = await md.find("Train", text, order_by=order, limit=limit)
+            try:
+                page = await md.find("Train", text, order_by=order, limit=limit)
+            except FilterError:
+                assert "metrics.a" in order
+                assert "metrics.a" not in text
+                return
             # A new client has empty caches.
             fresh = await AsyncMetadata(store).find("Train", text, order_by=order, limit=limit, at=page.revision)
             assert page == fresh
