@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -60,7 +59,7 @@ def serve(
             raise StartupError(str(error)) from None
         config = uvicorn.Config(
             app,
-            http=OwnerOnlyProtocol if is_private and sys.platform == "linux" else CoalescingProtocol,
+            http=OwnerOnlyProtocol if is_private else CoalescingProtocol,
             log_level="warning",
             access_log=False,
             server_header=False,

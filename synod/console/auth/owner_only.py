@@ -1,7 +1,7 @@
 """Restriction of a console to the user who runs it, for the local store, which only that user may read.
 
-Linux lists the owner of every TCP socket, and both ends of a loopback connection are sockets of this machine. So the
-owner's browser and MLflow's client need no credential.
+Both ends of a loopback connection are sockets of this machine, so the owner's browser and MLflow's client need no
+credential. Linux lists the owner of every TCP socket. Elsewhere, a user can list the sockets of their own processes.
 """
 
 from __future__ import annotations
@@ -9,10 +9,13 @@ from __future__ import annotations
 import ipaddress
 import os
 import struct
+import sys
 from contextlib import suppress
 from typing import Any, Final
 
 from synod.console.web.coalescing import CoalescingProtocol
+
+PLATFORM: Final[str] = sys.platform
 
 LOOKUPS: Final = 3
 """The kernel's table is read in pieces, and may skip a socket while others open and close."""
@@ -25,6 +28,27 @@ _REFUSAL: Final = (
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\nconnection: close\r\n"
     b"content-length: %d\r\n\r\n%b" % (len(_BODY), _BODY)
 )
+
+
+def is_own_connection(client: tuple[Any, ...], server: tuple[Any, ...]) -> bool:
+    """Return True if a connection's client is a process of this user, or on Linux of root, who can read the store."""
+    if PLATFORM == "linux":
+        return find_owner(client, server) in {os.geteuid(), 0}
+    import psutil  # not installed on Linux
+
+    wanted = _normalize(client), _normalize(server)
+    for pid in reversed(psutil.pids()):  # a client is mostly a recent process
+        with suppress(psutil.Error, OSError):
+            process = psutil.Process(pid)
+            sockets = process.net_connections("tcp") if process.uids().effective == os.geteuid() else []
+            if any(each.raddr and (_normalize(each.laddr), _normalize(each.raddr)) == wanted for each in sockets):
+                return True
+    return False
+
+
+def _normalize(end: tuple[Any, ...]) -> tuple[object, int]:
+    host = ipaddress.ip_address(end[0])
+    return getattr(host, "ipv4_mapped", None) or host, end[1]
 
 
 def find_owner(client: tuple[Any, ...], server: tuple[Any, ...]) -> int | None:
@@ -47,14 +71,14 @@ def _format_end(address: bytes, port: int) -> str:
 
 
 class OwnerOnlyProtocol(CoalescingProtocol):
-    """Answers with 403 unless the client is a process of this user, or of root, who can read the store anyway."""
+    """Answers with 403 unless the connection is one of this user."""
 
     _is_admitted = False
 
     def data_received(self, data: bytes) -> None:
         if not self._is_admitted:
             client, server = map(self.transport.get_extra_info, ("peername", "sockname"))
-            if not (client and server and find_owner(client, server) in {os.geteuid(), 0}):
+            if not (client and server and is_own_connection(client, server)):
                 self.transport.write(_REFUSAL)
                 self.transport.close()
                 return

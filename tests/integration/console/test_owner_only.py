@@ -12,19 +12,34 @@ from click.testing import CliRunner
 
 from replica.client.port import PortOptions
 from synod.cli import main
-from synod.console.auth.owner_only import find_owner
+from synod.console.auth import owner_only
+from synod.console.auth.owner_only import find_owner, is_own_connection
 from synod.metadata.tracking.local import LocalPort
 from tests.support.mlflow import console_process
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the owners of sockets")
 
-
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the owners of sockets")
 def test_a_socket_has_its_owner_until_it_is_closed():
     with socket.create_server(("127.0.0.1", 0)) as server:
         with socket.create_connection(server.getsockname()) as client:
             ends = client.getsockname(), server.getsockname()
             assert find_owner(*ends) == os.geteuid()
         assert find_owner(*ends) is None
+
+
+@pytest.mark.parametrize("platform", sorted({sys.platform, "darwin"}))
+def test_only_an_open_connection_of_this_user_is_admitted(monkeypatch, platform):
+    monkeypatch.setattr(owner_only, "PLATFORM", platform)
+    server = socket.create_server(("127.0.0.1", 0))
+    with server, socket.create_connection(server.getsockname()) as client, server.accept()[0]:
+        ends = client.getsockname(), server.getsockname()
+        assert is_own_connection(*ends)
+        if platform == "darwin":
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "geteuid", lambda: 54321)
+                assert not is_own_connection(*ends)
+        client.close()
+        assert not is_own_connection(*ends)  # although this process has the other end
 
 
 @pytest.mark.parametrize("scheme", ["local", "LOCAL", "file"])
