@@ -63,6 +63,7 @@ EXEMPT = {
     "It only measures or compares files, and passes on no content.": {
         *("metadata/transfer/backup/occupancy", "metadata/maintenance/relocation", "metadata/maintenance/space/usage"),
         *("console/artifacts/pinned", "console/mlflow/version_downloads", "metadata/maintenance/space/remains"),
+        "console/artifacts/recorded_digests",
     },
     "A console serves a path of its root to the caller, within `ArtifactScope` or `DataRoots`.": {
         *("console/artifacts/file_api", "console/artifacts/root", "console/mlflow/uploads", "console/pages/data"),

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from replica.client.errors import PermissionDenied
 from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.pinned import check_pinned_listing
+from synod.console.artifacts.recorded_digests import RecordedDigests
 from synod.console.artifacts.responses import file_response
 from synod.console.artifacts.root import Entry, check_path, join
 from synod.console.artifacts.tree import FileTree, RunTrees
@@ -46,7 +47,7 @@ class ArtifactProxy:
     def __init__(self, trees: RunTrees) -> None:
         self._root, self._trees = trees.root, trees
         self._stored_paths = LRUCache[tuple[bytes, str], dict[str, str]](DECODED_DIRECTORIES_MAX)
-        self._digests = DigestTasks()
+        self._digests, self._recorded = DigestTasks(), RecordedDigests(self._root)
         self.uploads = ArtifactUploads(trees, self._digests)
         self.upload, self.delete, self.close = self.uploads.upload, self.uploads.delete, self._digests.close
 
@@ -64,7 +65,7 @@ class ArtifactProxy:
         return await file_response(self._root, await self.locate(store, path, at), name=path, byte_range=byte_range)
 
     async def locate(self, store: MlflowStore, path: str, at: int | None = None) -> str:
-        """Return where in the root a file is stored, if the caller may read it."""
+        """Return where in the root a file is stored, if the caller may read it and it is not damaged."""
         path = _check_path(path)
         revision = at or await store.metadata.revision()
         located = await self._locate(store, path, revision)
@@ -72,6 +73,8 @@ class ArtifactProxy:
             located = await self._locate(store, stored, revision)
         if located is None:
             raise not_found(f"There is no artifact file {path!r}.")
+        if await self._recorded.is_damaged(store.metadata.backend, located, revision):
+            raise not_found(f"The artifact file {path!r} is damaged. Restore it from a backup, or upload it again.")
         return located
 
     async def _locate(self, store: MlflowStore, path: str, revision: int) -> str | None:

@@ -379,6 +379,24 @@ async def test_no_download_of_a_damaged_version_succeeds(site, kind, damage):
             await site.proxied(uri)
 
 
+@pytest.mark.parametrize("kind", ["uploaded", "large upload", "logged", "in a directory"])
+async def test_a_damaged_file_of_a_run_is_not_served(site, tmp_path, monkeypatch, kind):
+    if kind == "large upload":
+        monkeypatch.setattr(file_locks, "BLOCK_LIST_BYTES_MAX", -1)
+    run, content = await site.new_run(), b"the weights"
+    if kind == "in a directory":
+        await site.log(run, "a", {"b": content, "c": b"other"})
+    else:
+        await (site.log if kind == "logged" else site.put)(run, "a/b", content)
+    uri = await site.uri(run, "a/b")
+    assert await site.file("GET", uri) == content
+    for path in tmp_path.rglob("*"):
+        if path.is_file() and path.read_bytes() == content:
+            path.write_bytes(content.upper())
+    with pytest.raises(Refused, match=r"404 .*is damaged"):
+        await site.file("GET", uri)
+
+
 async def test_a_version_without_files_is_not_an_empty_download(site):
     version = await site.register(await site.new_run(), "mistyped")
     with pytest.raises(Refused, match="there is nothing at"):
