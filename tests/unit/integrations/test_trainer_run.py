@@ -14,6 +14,8 @@ import synod
 from synod.integrations import folds, trainer_run
 from synod.integrations.trainer_run import RunOptions, TrainerRun
 from synod.metadata import RunLost, WrongState
+from synod.metadata.api import fluent
+from synod.metadata.model import now_ms
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.processes import owner
 from synod.metadata.tracking.upload import flusher
@@ -315,13 +317,51 @@ def test_an_offline_branch_forks_a_training_that_completes_before_the_sync(job, 
 
 
 @pytest.mark.parametrize("order", [*itertools.permutations(range(3))])
-def test_an_offline_branch_of_an_offline_training_continues_it_in_any_order(job, new_tracker, order):
+def test_an_offline_branch_forks_a_complete_offline_training_in_any_order(job, new_tracker, order):
     source = train(new_tracker(key=None, offline=True))
     spools = [spool_of(source), *branch_offline(new_tracker, source.identity)]
     for index in order:
         assert not job.sync(spools[index])
+    run = job.md.get(source.run.mlflow_id)
+    (fork,) = job.md.forks(run)
+    assert (losses(job, run), job.md.metric_names(run)) == ([1, 1, 1], ["loss"])
+    assert (fork.state, losses(job, fork), job.md.metric_names(fork)) == ("COMPLETE", [2], ["accuracy", "loss"])
+
+
+@pytest.fixture
+def late_launches(job, monkeypatch):
+    """Every launch is later than every point."""
+    monkeypatch.setattr(fluent, "now_ms", itertools.count(now_ms() + 3_600_000).__next__)
+
+
+@pytest.mark.usefixtures("late_launches")
+def test_an_offline_job_continues_an_offline_training_that_had_failed(job, new_tracker):
+    branch_offline(new_tracker, train(new_tracker(key=None, offline=True), PREEMPTED).identity)
+    assert not job.sync()
     assert (job.run.state, job.values(), job.values("accuracy")) == ("COMPLETE", [1, 2], [0.5])
-    assert [point.value for point in job.md.attempt_metrics(job.run, 1)["loss"]] == [1, 1, 1]
+
+
+def test_an_offline_branch_forks_a_training_that_went_on_and_failed(job, new_tracker):
+    (source := new_tracker(key=None)).begin_training(0)
+    spools = branch_offline(new_tracker, source.identity)
+    for step in range(3):
+        source.log_metrics({"loss": 1.0}, step)
+    source.finish(PREEMPTED)
+    for spool in spools:
+        assert not job.sync(spool)
+    (fork,) = job.md.forks(source.run.id)
+    assert (losses(job, source.run), losses(job, fork)) == ([1, 1, 1], [2])
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+@pytest.mark.usefixtures("late_launches")
+def test_two_offline_branches_hide_no_steps_of_each_other(job, new_tracker, order):
+    source = train(new_tracker(key=None), PREEMPTED)
+    spools = [branch_offline(new_tracker, source.identity)[0] for _ in order]
+    for index in order:
+        assert not job.sync(spools[index])
+    (fork,) = job.md.forks(source.run.id)
+    assert (losses(job, source.run), losses(job, fork)) == ([1, 2], [2])
 
 
 def test_the_options_of_a_fork_also_evaluate_its_checkpoint(new_tracker):

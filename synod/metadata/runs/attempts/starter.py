@@ -40,6 +40,7 @@ from synod.metadata.runs.attempts.cut_off import measure_gap
 from synod.metadata.runs.attempts.history import encode_params
 from synod.metadata.runs.attempts.key_lookup import Target, external_id_for, find_run, find_target
 from synod.metadata.runs.attempts.liveness import LeaseWatch
+from synod.metadata.runs.attempts.offline_branches import describe_branch, may_be_branch
 from synod.metadata.runs.attempts.records import (
     NO_FENCE,
     SUPERSEDED,
@@ -199,6 +200,9 @@ class AttemptStarter:
             )
             self._progress()
             if run is None:
+                if self._fallback is not None and self._is_replay and may_be_branch(self._fallback):
+                    self._redirect(self._fallback)  # as an attempt, it would hide the steps of a run that comes later
+                    continue
                 try:
                     header = await self._create(external_id)
                 except AlreadyExists:
@@ -219,20 +223,27 @@ class AttemptStarter:
 
     async def _fork_instead(self, fork: Fork, run: AnyObject, attempts: list[StoredAttempt]) -> bool:
         """Redirect the attempt to a fork and return True, if it would take over a live run or reopen a complete one."""
-        begin = self._header.begin
-        assert begin is not None
-        external_id = external_id_for(str(begin.contexts[0]), fork.fallback_key)
-        existing, _ = await find_run(self._backend, external_id)  # from an interrupted call, or an earlier attempt
-        if existing is None:
+        existing, _ = await find_run(self._backend, self._external_id_of(fork))
+        if existing is None:  # or else it is from an interrupted call, or an earlier attempt
             obstacle = await self._find_obstacle(fork, run.id, attempts)
             if not obstacle:
                 return False
             _logger.warning("the checkpoint's run %s %s", run.label, obstacle)
+        self._redirect(fork)
+        return True
+
+    def _external_id_of(self, fork: Fork) -> str:
+        assert self._header.begin is not None
+        return external_id_for(str(self._header.begin.contexts[0]), fork.fallback_key)
+
+    def _redirect(self, fork: Fork) -> None:
+        """Make this an attempt of the fork."""
+        begin, external_id = self._header.begin, self._external_id_of(fork)
+        assert begin is not None
         tags = begin.tags | {KEY_TAG: fork.fallback_key}
         begin = replace(begin, external_id=external_id, tags=tags, fork=replace(fork, fallback_key=""))
         self._attempt, self._fallback = replace(self._attempt, run=external_id), None
         self._header = replace(self._header, begin=begin, attempt=self._attempt)
-        return True
 
     async def _find_obstacle(self, fork: Fork, identity: int, attempts: list[StoredAttempt]) -> str:
         """Return why the run must not be resumed, as the end of a warning; empty if it may be.
@@ -242,8 +253,19 @@ class AttemptStarter:
         state now.
         """
         position = find_position(self._record, attempts, connected=self._connected)
-        if any(attempt.key == self._record.key for attempt in attempts) or (attempts and not position):
+        if any(attempt.key == self._record.key for attempt in attempts):
             return ""
+        obstacle = (
+            await self._find_state_obstacle(fork, identity, attempts, position) if position or not attempts else ""
+        )
+        if not obstacle and self._is_replay and may_be_branch(fork):
+            return await describe_branch(self._backend, fork, identity, self._record, attempts, position=position)
+        return obstacle
+
+    async def _find_state_obstacle(
+        self, fork: Fork, identity: int, attempts: list[StoredAttempt], position: int
+    ) -> str:
+        """Like `_find_obstacle`, for a run that is live, or was complete before the attempt's place."""
         if position < len(attempts):
             outcome = attempts[position - 1].outcome
             is_complete = outcome is not None and outcome.state == COMPLETE
@@ -256,8 +278,8 @@ class AttemptStarter:
             run = await self._backend.reader.get(identity)
             is_complete = isinstance(run, Execution) and run.state == COMPLETE
         may_reopen = fork.reopen
-        if position and attempts[position - 1].replayed:  # in the other order of syncs, the two would be one run
-            may_reopen = self._is_replay or self._attempt.reopen
+        if position and attempts[position - 1].replayed and attempts[position - 1].key != fork.spool:
+            may_reopen = self._attempt.reopen  # an evaluation follows its own job's training
         if is_complete and not may_reopen:
             return "is complete, so a fork of it starts. To continue it, pass reopen=True"
         return ""
