@@ -51,7 +51,7 @@ class RepositoryLock:
         self._released.set()
         self._refresher.join()
         with suppress(ContentError, OSError):  # it becomes stale
-            self._directory.remove([self._name], lambda: None)
+            self._directory.remove([self._name])
 
     def others(self) -> list[str]:
         """Return the kinds of the other live locks, and remove the stale ones."""
@@ -59,7 +59,7 @@ class RepositoryLock:
         if (own := files.pop(self._name, None)) is None:
             raise BackupError(f"the lock {self._name} has disappeared from {self._directory.location}; try again")
         stale = [name for name, file in files.items() if own.time_ms - file.time_ms > 1000 * STALE_S or _is_dead(name)]
-        self._directory.remove(stale, lambda: None)
+        self._directory.remove(stale)
         return [name.partition("-")[0] for name in files if name not in stale]
 
     def wait_for_pruning(self) -> None:

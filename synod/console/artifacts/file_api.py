@@ -283,7 +283,7 @@ class FileApi:
 
     def _unlink(self, path: str) -> None:
         if (entry := self._root.stat(path)) is not None and not entry.is_directory:
-            self._stored(path).remove([""], lambda: None)
+            self._stored(path).remove([""])
             self._stored(path).remove_empty_directories()
 
     @property

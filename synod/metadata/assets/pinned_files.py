@@ -84,7 +84,7 @@ def remove_copy(prefix: str, name: str, access: RootAccess) -> None:
     """Remove the directory of a copy that has no record. Garbage collection removes what this cannot."""
     directory = StoredDirectory(to_location(access.root), pinned_directory(prefix) + name, access.options)
     with suppress(ContentError, OSError):
-        directory.remove(directory.files(), lambda: None)
+        directory.remove(directory.files())
         directory.remove_empty_directories()
 
 

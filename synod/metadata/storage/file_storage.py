@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import secrets
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
+from replica.files.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX, flush_directory
 from replica.system.platforms import native_path
 from synod.datasets.content.manifest import Manifest
 from synod.filestore import remote
@@ -77,18 +78,19 @@ class StoredDirectory:
         content = b"".join(self._root.child(f"{self._directory}/{manifest}").stream())
         return [file.name for file in Manifest.of_compressed(content, self.location).files]
 
-    def remove(self, names: Iterable[str], check: Callable[[], object]) -> None:
-        """Remove files that `files` returned. ``check`` is called before each, and raises to stop.
+    def remove(self, names: Iterable[str], check: Callable[[], object] | None = None) -> None:
+        """Remove files that `files` returned. ``check`` raises to stop, once the caller has lost its lock on them.
 
         A file that cannot be removed keeps no other: its error is raised at the end.
         """
         errors: list[Exception] = []
 
         def remove_file(name: str) -> None:
-            check()
+            if check is not None:
+                check()
             try:
                 if self._root.path is not None:
-                    os.unlink(f"{self._path}/{name}".removesuffix("/"))
+                    _unlink(f"{self._path}/{name}".removesuffix("/"), check)
                 else:
                     remote.remove_file(self._root.child(f"{self._directory}/{name}".removesuffix("/")))
             except FileNotFoundError:
@@ -112,6 +114,33 @@ class StoredDirectory:
         for directory in inside + above:
             with suppress(OSError):
                 os.rmdir(directory)
+
+
+def _unlink(path: str, check: Callable[[], object] | None) -> None:
+    """Remove a file, unless ``check`` raises once it is moved aside: after a pause, it may be another writer's."""
+    if check is None:
+        os.unlink(path)
+        return
+    aside = os.path.join(os.path.dirname(path), f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}{TEMPORARY_SUFFIX}")
+    os.rename(path, aside)
+    try:
+        check()
+    except BaseException:
+        _put_back(aside, path)
+        raise
+    os.unlink(aside)
+
+
+def _put_back(aside: str, path: str) -> None:
+    """Undo a rename, unless a newer file has taken the path."""
+    try:
+        os.link(aside, path)
+    except OSError:
+        if not os.path.lexists(path):  # the file system has no hard links
+            os.rename(aside, path)
+    with suppress(FileNotFoundError):
+        os.unlink(aside)
+    flush_directory(os.path.dirname(path))
 
 
 def _walk(top: str) -> Iterator[tuple[str, StoredFile]]:

@@ -131,7 +131,7 @@ class TraceFiles:
         for batch in batches:
             for file in self.stored(self.batch_path(batch)):
                 require_same_store(file.location)
-                file.remove([""], lambda: None)
+                file.remove([""])
 
     def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:
         """Return the spans that a client has uploaded as a file, or None if there is no such file."""

@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from replica.client.errors import NotCommitted
 from synod.filestore.errors import ContentError, NoData
 from synod.metadata.backend import Backend
+from synod.metadata.model import now_ms
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.database import Database
@@ -28,6 +29,18 @@ Change: TypeAlias = Callable[[TransactionBuilder, TraceRecord | None], Awaitable
 
 BATCHES_MAX: Final = 32
 """A trace with more span files has its last ones merged."""
+
+UNCOMMITTED_MS: Final = 3_600_000
+"""A younger file may belong to a transaction that has yet to commit, so gc leaves it whatever the grace period."""
+
+
+class WrittenBatch(NamedTuple):
+    """A span file that no record names yet, and what is needed to write it again."""
+
+    batch: SpanBatch
+    spans: Sequence[Span]
+    time_ms: int
+    """When the write began."""
 
 
 def split_by_size(records: Iterable[TraceRecord]) -> list[list[TraceRecord]]:
@@ -65,7 +78,8 @@ class TraceStore:
     Invariant: every span file that a trace's current record names exists. Files and records share no transaction, so
     the order of steps keeps it:
 
-    - A file is written before the commit that names it, and is never changed.
+    - A file is written before the commit that names it, and is never changed. If that commit is so late that gc may
+      have taken the file for garbage, the writer replaces it by a new one before it reports success.
     - A file is removed only after the commit that drops it, or if certainly none has named it. After a request
       without an answer it stays, and so does a dropped one while a backup may read it.
 
@@ -106,14 +120,13 @@ class TraceStore:
         return record
 
     async def commit_batch(
-        self, trace_id: str, batch: SpanBatch, change: Change, prefetch: Sequence[bytes] = ()
+        self, trace_id: str, written: WrittenBatch, change: Change, prefetch: Sequence[bytes] = ()
     ) -> TraceRecord | None:
         """Like `update`, for a change that may add a new file. Removes the file if no record ever named it."""
-        unanswered, unused = self._db.unanswered, False
+        batch, unanswered, unused = written.batch, self._db.unanswered, False
         try:
             record = await self.update(trace_id, change, prefetch)
             unused = record is None or batch not in record.batches
-            return record
         except NotCommitted:
             unused = True
             raise
@@ -121,10 +134,25 @@ class TraceStore:
             if unused and unanswered == self._db.unanswered:
                 with suppress(OSError, ContentError):  # gc finds it
                     await asyncio.to_thread(self.files.remove_batches, [batch])
+        return await self._rewrite_if_late(record, written)
 
-    async def write_batch(self, spans: Sequence[Span]) -> SpanBatch:
+    async def _rewrite_if_late(self, record: TraceRecord | None, written: WrittenBatch) -> TraceRecord | None:
+        """Replace a file whose commit was late. Half of `UNCOMMITTED_MS` is left for the difference of clocks."""
+        if record is None or written.batch not in record.batches or now_ms() - written.time_ms < UNCOMMITTED_MS // 2:
+            return record
+        again = await self.write_batch(written.spans)
+
+        async def replace(_txn: TransactionBuilder, current: TraceRecord | None) -> TraceRecord | None:
+            if current is not None:
+                current.batches = [again.batch if each == written.batch else each for each in current.batches]
+            return current
+
+        return await self.commit_batch(record.info.trace_id, again, replace)
+
+    async def write_batch(self, spans: Sequence[Span]) -> WrittenBatch:
         """Write a span file, for `commit_batch`."""
-        return await asyncio.to_thread(self.files.write_batch, await self.backend.files.identity.ensure(), spans)
+        store, time_ms = await self.backend.files.identity.ensure(), now_ms()
+        return WrittenBatch(await asyncio.to_thread(self.files.write_batch, store, spans), spans, time_ms)
 
     async def spans(self, record: TraceRecord) -> list[Span]:
         """Return the spans in a trace's batches; none if it has been deleted since. Raises `ContentError`."""
@@ -155,17 +183,18 @@ class TraceStore:
                 break
             merged.insert(0, earlier)
         try:
-            batch = await self.write_batch(await asyncio.to_thread(self.files.read_batches, merged))
+            written = await self.write_batch(await asyncio.to_thread(self.files.read_batches, merged))
         except NoData:  # another writer has merged them
             return
         where = slice(len(record.batches) - len(merged), len(record.batches))
 
         async def replace(_txn: TransactionBuilder, current: TraceRecord | None) -> TraceRecord | None:
             if current is not None and current.batches[where] == merged:
-                current.batches[where] = [batch]
+                current.batches[where] = [written.batch]
             return current
 
-        if (result := await self.commit_batch(record.info.trace_id, batch, replace)) and batch in result.batches:
+        result = await self.commit_batch(record.info.trace_id, written, replace)
+        if result and written.batch in result.batches:
             await self._release(merged)
 
     async def is_pinned(self) -> bool:
@@ -202,13 +231,16 @@ class TraceStore:
         is_same = before is not None and record == msgspec.structs.replace(before, external_root="")
         if is_same and [batch.digest for batch in record.batches] == digests:
             return False
-        record.batches = [await self.write_batch(spans)] if spans else []
+        written = await self.write_batch(spans) if spans else None
+        record.batches = [written.batch] if written else []
 
         async def replace(txn: TransactionBuilder, _current: TraceRecord | None) -> TraceRecord:
             await txn.require_object(self._keys, record.experiment)
             return record
 
-        await self.update(trace.info.trace_id, replace)
+        stored = await self.update(trace.info.trace_id, replace)
+        if written:
+            await self._rewrite_if_late(stored, written)
         await self._release(before.batches if before else [])
         return True
 

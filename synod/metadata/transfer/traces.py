@@ -133,13 +133,13 @@ class TraceLoader:
         lost = {span.span_id for span in trace.spans} - {span.span_id for span in spans}
         if not lost:
             return
-        batch = await self._traces.write_batch([span for span in trace.spans if span.span_id in lost])
+        written = await self._traces.write_batch([span for span in trace.spans if span.span_id in lost])
 
         async def add(_txn: TransactionBuilder, current: model.TraceRecord | None) -> model.TraceRecord | None:
             if current is not None:
                 kept = [each for each in current.batches if each in readable or each not in record.batches]
-                current.batches = [batch, *kept]
+                current.batches = [written.batch, *kept]
             return current
 
-        await self._traces.commit_batch(record.info.trace_id, batch, add)
+        await self._traces.commit_batch(record.info.trace_id, written, add)
         self._report.added["spans"] += len(lost)

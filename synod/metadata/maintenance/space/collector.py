@@ -316,7 +316,5 @@ def _is_internal(name: str) -> bool:
 
 def _remove(directory: StoredDirectory, sizes: Mapping[str, int], lease: AsyncLease | None) -> None:
     for internal in (False, True):  # a manifest goes after the files that it lists
-        directory.remove(
-            (name for name in sizes if _is_internal(name) == internal), lease.check if lease else lambda: None
-        )
+        directory.remove((name for name in sizes if _is_internal(name) == internal), lease.check if lease else None)
     directory.remove_empty_directories()

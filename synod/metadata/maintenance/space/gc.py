@@ -210,7 +210,7 @@ class GarbageCollector:
                     files = directory.temporary_files()
                     sizes = {path: file.size for path, file in files.items() if file.time_ms < before_ms}
                     if not report.dry_run:
-                        directory.remove(sizes, lambda: None)
+                        directory.remove(sizes)
                 except OSError as error:
                     report.errors.append(f"{directory.location}: {error}")
                 else:

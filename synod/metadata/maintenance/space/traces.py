@@ -21,10 +21,7 @@ from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.model import TraceRecord
 from synod.metadata.traces.records import decode_links
-from synod.metadata.traces.store import TraceStore
-
-UNCOMMITTED_MS: Final = 3_600_000
-"""A younger file may belong to a transaction that has yet to commit, so gc leaves it whatever the grace period."""
+from synod.metadata.traces.store import UNCOMMITTED_MS, TraceStore
 
 PENDING_LINK_MS: Final = 86_400_000
 """How long gc keeps a run's link to a trace that has not arrived."""
@@ -182,7 +179,7 @@ class TraceDeleter:
             require_same_store(directory.location)
             chosen = {name: file.size for name, file in directory.files().items()} if sizes is None else sizes
             if chosen and reason is None and not self._report.dry_run:
-                directory.remove(chosen, lambda: None)
+                directory.remove(chosen)
                 directory.remove_empty_directories()
             return list(chosen.values())
 

@@ -111,7 +111,7 @@ class Scrub:
         ]
         try:
             _write_marks(repository, damaged - self._marked)
-            repository.directory(_MARKS).remove([_mark_of(digest) for digest in self._marked - damaged], lambda: None)
+            repository.directory(_MARKS).remove([_mark_of(digest) for digest in self._marked - damaged])
             if self._cursor:
                 repository.write_file(f"{_DIRECTORY}/{_CURSOR}", self._cursor.encode())
         except (ContentError, OSError) as error:
@@ -162,7 +162,7 @@ def record_rehearsal(repository: Repository, snapshot: str, *, has_failed: bool)
         if has_failed and snapshot > noted:
             repository.write_file(f"{_DIRECTORY}/{_FAILED_REHEARSAL}", snapshot.encode())
         elif noted and not has_failed and (snapshot >= noted or noted not in repository.snapshots()):
-            repository.directory(_DIRECTORY).remove([_FAILED_REHEARSAL], lambda: None)
+            repository.directory(_DIRECTORY).remove([_FAILED_REHEARSAL])
         return True
     return False
 

@@ -21,7 +21,7 @@ from synod.metadata.model import now_ms
 from synod.metadata.model.errors import Referenced
 from synod.metadata.traces.model import Span, TraceInfo, TraceRecord
 from synod.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
-from synod.metadata.traces.store import BATCHES_MAX, open_traces
+from synod.metadata.traces.store import BATCHES_MAX, TraceStore, open_traces
 from synod.metadata.transfer.backup.api import backup, restore
 from tests.support.mlflow_routes import FILES
 from tests.support.traces import (
@@ -406,6 +406,22 @@ async def test_traces_are_deleted_with_their_experiment(site, by_gc):
     assert (await site.md.gc()).traces == 0
     report = await (site.md.gc(grace_s=0) if by_gc else site.md.delete(int(site.experiment), cascade=True))
     assert (report.traces, files(site.root), await site.md.store.range(site.md.keys.traces).all()) == (1, [], [])
+
+
+async def test_spans_survive_a_gc_during_a_long_pause_of_their_console(site, monkeypatch):
+    update = TraceStore.update
+
+    async def pause(*arguments):
+        monkeypatch.setattr(TraceStore, "update", update)
+        os.utime(*files(site.root), (0, 0))
+        monkeypatch.setattr("synod.metadata.traces.store.now_ms", lambda: now_ms() + 7_200_000)
+        await site.md.gc(grace_s=0, artifacts=site.root)
+        assert not files(site.root)
+        return await update(*arguments)
+
+    monkeypatch.setattr(TraceStore, "update", pause)
+    (await site.other.export(span(ONE, 1, 1000))).raise_for_status()
+    assert [each["name"] for each in (await site.other.get(ONE))["spans"]] == ["span1"]
 
 
 async def test_checks_find_moved_and_damaged_files_and_missing_index_entries(site, tmp_path):

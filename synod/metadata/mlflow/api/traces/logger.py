@@ -20,7 +20,7 @@ from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.store import AsyncMetadata
 from synod.metadata.traces.files import check_size, merge_spans
 from synod.metadata.traces.model import DERIVED_TAGS, FINALIZED, Span, SpanBatch, TraceInfo, TraceRecord
-from synod.metadata.traces.store import BATCHES_MAX, TraceStore
+from synod.metadata.traces.store import BATCHES_MAX, TraceStore, WrittenBatch
 from synod.metadata.uploads.files import require_write_access
 
 LINKS_MAX: Final = 100
@@ -98,18 +98,18 @@ class TraceLogger:
         experiment = await self._experiment(experiment_id)
         rejected: dict[str, MlflowError] = {}
 
-        async def write(group: SpanGroup) -> SpanBatch | None:
+        async def write(group: SpanGroup) -> WrittenBatch | None:
             try:
                 return await self._traces.write_batch(group.spans)
             except InvalidArgument as error:
                 rejected[group.trace_id] = invalid(error.reason)
                 return None
 
-        async def commit(written: tuple[SpanGroup, SpanBatch]) -> None:
-            group, batch = written
-            add = partial(self._add_batch, experiment=experiment, group=group, batch=batch, run_id=run_id)
+        async def commit(pair: tuple[SpanGroup, WrittenBatch]) -> None:
+            group, new = pair
+            add = partial(self._add_batch, experiment=experiment, group=group, batch=new.batch, run_id=run_id)
             try:
-                record = await self._traces.commit_batch(group.trace_id, batch, add, [self._db.keys.object(experiment)])
+                record = await self._traces.commit_batch(group.trace_id, new, add, [self._db.keys.object(experiment)])
             except (MlflowError, InvalidArgument) as error:
                 rejected[group.trace_id] = error if isinstance(error, MlflowError) else invalid(error.reason)
             except PermissionDenied:

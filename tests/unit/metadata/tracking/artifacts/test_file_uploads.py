@@ -4,6 +4,7 @@ import os
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -139,5 +140,18 @@ async def test_an_asyncio_run_waits_for_its_uploads():
 def test_a_file_that_cannot_be_removed_keeps_no_other(tmp_path):
     root = make(tmp_path / "root", {"group/a/inner": b"", "group/b": b""})
     with pytest.raises(OSError, match="group/a"):
-        StoredDirectory(f"{root}/", "group", None).remove(["a", "b"], lambda: None)
+        StoredDirectory(f"{root}/", "group", None).remove(["a", "b"])
     assert list(contents(root)) == ["group/a/inner"]
+
+
+def test_a_removal_that_has_lost_its_lock_spares_a_new_file(tmp_path):
+    root, checks = make(tmp_path / "root", {"group/a": b"old"}), []
+
+    def check():
+        if checks:
+            raise TimeoutError("the lease has expired")
+        checks.append((root / "group/a").write_bytes(b"new"))  # during a pause right after the check
+
+    with suppress(TimeoutError):
+        StoredDirectory(f"{root}/", "group", None).remove(["a"], check)
+    assert (list(contents(root)), (root / "group/a").read_bytes()) == (["group/a"], b"new")
