@@ -6,7 +6,7 @@ A guess is a linearization only if replaying the history in that order gives the
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from itertools import islice
 
 from .key_facts import KeyFacts, floor_of
@@ -37,37 +37,49 @@ class Guesses:
         date.
         """
         open_parts = []
+        owners: dict[int, KeyFacts] = {}
         for part in self._parts:
             facts = KeyFacts(part, self._gaps)
             if (violation := facts.find_contradiction()) is not None:
                 return violation
             if facts.uncertain:
-                if (violation := self._pin(facts)) is not None:
-                    return violation
+                for gap in facts.pins:
+                    if (owner := owners.setdefault(gap, facts)) is not facts:
+                        return facts.shared_gap_violation(gap, owner.pins[gap])
                 open_parts.append(facts)
                 self.facts[id(part)] = facts
+        for facts in open_parts:
+            if (violation := self._pin(facts, owners)) is not None:
+                return violation
         for gap, facts, entry in WriteSchedule(open_parts, self.free).run():
             facts.assign(gap, entry)
             self.assigned[gap] = (facts.part, entry)
         return None
 
-    def _pin(self, facts: KeyFacts) -> Violation | None:
-        """Assign a writer to every observed write, starting with those identified by their value."""
+    def _pin(self, facts: KeyFacts, pinned: Container[int]) -> Violation | None:
+        """Assign a writer to every observed write, starting with those that have one candidate or a known value.
+
+        ``pinned`` holds the gaps at which any part observed a write.
+        """
         loose: list[int] = []
+        valued: list[int] = []
         for gap, pin in sorted(facts.pins.items()):
             candidates = facts.candidates(pin)
             count = bisect_right(candidates, gap, key=floor_of)
             if not count:
                 return facts.unwritten_violation(gap, pin)
             if count == 1:
+                if id(candidates[0]) in facts.assigned_entries:
+                    return facts.repetition_violation(gap, candidates[0])
                 self.forced[gap] = candidates[0]
                 self._assign_gap(facts, gap, candidates[0])
             elif all(item.value is not None for item in pin.items.values()):
-                self._assign_latest(facts, gap, candidates[:count])
+                valued.append(gap)
             else:
                 loose.append(gap)
         # The revision that a conditional put expects was probably a write of its key, even if no result shows it.
-        for gap, pin in sorted((facts.expected_writes() | {gap: facts.pins[gap] for gap in loose}).items()):
+        others = facts.expected_writes(pinned) | {gap: facts.pins[gap] for gap in loose}
+        for gap, pin in [*((gap, facts.pins[gap]) for gap in valued), *sorted(others.items())]:
             candidates = facts.candidates(pin)
             self._assign_latest(facts, gap, candidates[: bisect_right(candidates, gap, key=floor_of)])
         return None

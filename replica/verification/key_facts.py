@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -168,12 +168,12 @@ class KeyFacts:
         if known is None or known.value is None:
             pin.items[key] = item
 
-    def expected_writes(self) -> dict[int, Pin]:
+    def expected_writes(self, pinned: Container[int]) -> dict[int, Pin]:
         """Return the unobserved writes that uncertain conditional puts expect, by gap. They are only hints."""
         found: dict[int, Pin] = {}
         for entry in self.uncertain:
             put = entry.action
-            if isinstance(put, Put) and (gap := put.if_revision or 0) in self._gaps and gap not in self.pins:
+            if isinstance(put, Put) and (gap := put.if_revision or 0) in self._gaps and gap not in pinned:
                 found[gap] = Pin({put.key: RecordedItem(key=put.key, mod=gap)}, entry)
         return found
 
@@ -252,6 +252,26 @@ class KeyFacts:
         value = "" if item.value is None else f" with the value {item.value!r}"
         return self._violation(
             pin.seen_by, f"it shows {key!r}{value} of revision {gap}, but no operation can have written it there"
+        )
+
+    def repetition_violation(self, gap: int, entry: Entry) -> Violation:
+        """Build the violation for a pin whose only candidate is the only one of an earlier pin too."""
+        pin, writer = self.pins[gap], entry.operation
+        return self._violation(
+            pin.seen_by,
+            f"it shows {min(pin.items)!r} of revision {gap}, which only {writer} (operation {writer.id}) can have "
+            "written, but that one made an earlier revision",
+            writer.id,
+        )
+
+    def shared_gap_violation(self, gap: int, other: Pin) -> Violation:
+        """Build the violation for a gap that another part has pinned too. No operation belongs to two parts."""
+        pin, reader = self.pins[gap], other.seen_by.operation
+        return self._violation(
+            pin.seen_by,
+            f"it shows that revision {gap} wrote {min(pin.items)!r}, but {reader} (operation {reader.id}) shows that "
+            f"it wrote {min(other.items)!r}, and no operation writes both",
+            reader.id,
         )
 
     def assign(self, gap: int, entry: Entry) -> None:

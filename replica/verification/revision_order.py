@@ -67,7 +67,7 @@ class RevisionOrderCheck:
         claims = {
             gap
             for gap, (part, _) in self._guesses.assigned.items()
-            if not any(id(entry) in searched for entry in part.entries)
+            if gap in self._guesses.forced or not any(id(entry) in searched for entry in part.entries)
         }
         for order in orders:
             for entry, state in order:
