@@ -69,8 +69,9 @@ def reject_overridden(suite: Suite, given: Collection[str], declared: Sequence[T
         raise SuiteError("--batch-max has no effect with --no-batching")
     if "saturate" in given and "in_flight" in given and "rate" not in given:
         raise SuiteError("--saturate chooses the loads, so --in-flight has no effect")
-    if "seconds" in given and any(map(_is_trace, suite.experiments)):
-        raise SuiteError("--seconds has no effect on a trace, which is replayed whole")
+    for name in ("seconds", "scale"):
+        if name in given and any(map(_is_trace, suite.experiments)):
+            raise SuiteError(f"--{name} has no effect on a trace, which is replayed whole")
     if "protocols" in given and any(entry.target == "gateway" for entry in suite.targets):
         raise SuiteError(
             "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"

@@ -224,6 +224,15 @@ def test_an_option_that_another_setting_overrides_is_refused(monkeypatch, tmp_pa
     assert (result.exit_code, refusal in result.stderr) == (2 if refusal else 0, True)
 
 
+@pytest.mark.parametrize("option", ["--seconds", "--scale"])
+def test_the_refusal_to_shorten_a_trace_names_the_option(monkeypatch, tmp_path, option):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(cli, "execute", lambda *_, **__: 0)
+    (tmp_path / "calls.csv").write_text("time,operation,key,value_size\n0,get,a,\n1,get,b,\n")
+    result = CliRunner().invoke(cli.bench, f"run --workload calls.csv --target simulated {option} 0.5")
+    assert (result.exit_code, f"{option} has no effect on a trace" in result.stderr) == (2, True)
+
+
 def test_a_saturation_search_begins_at_the_given_rate(bench):
     assert bench("run --saturate --rate 5000").experiments[0].load.saturation.first == 5000
 
