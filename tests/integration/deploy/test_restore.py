@@ -23,6 +23,7 @@ from replica.node.seeding import Seed
 from replica.storage.data_directory import read_identity
 from replica.storage.recovery import open_storage
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, BackupWriter, write_backup
+from replica.storage.state.store import LmdbStore
 from synod.metadata.tracking.local import LocalPort
 from tests.integration.deploy.restore_support import synod
 from tests.support.containers import PROJECT
@@ -294,6 +295,16 @@ def test_a_cluster_is_restored_in_one_pass_over_the_backup_and_none_over_its_sta
     monkeypatch.setattr("replica.storage.state.layers.write_layer", None)
     synod("restore backup --folder new --replicas 1 --base-port 0")
     assert len(passes) == 1
+
+
+def test_the_restored_state_is_synced_whole_before_it_becomes_a_layer(monkeypatch):
+    synced, sync = [], LmdbStore.sync
+    monkeypatch.setattr(
+        LmdbStore, "sync", lambda store: sync(store) or synced.append((store.path / "data.mdb").read_bytes())
+    )
+    synod("restore backup -c 1.toml")
+    (layer,) = Path("lib/1").rglob("*.layer")
+    assert layer.read_bytes() in synced
 
 
 @pytest.mark.parametrize("target", ["--folder new --base-port 0", "-c 1.toml"])

@@ -73,13 +73,22 @@ def test_version_loads_neither_grpc_nor_the_rest_of_the_store():
     assert result.stdout.splitlines()[-1].split() == ["loaded:"]
 
 
-def test_a_core_command_reads_no_entry_points_and_collects_no_garbage_while_it_starts():
+def observe_at_exit(expression):
+    """Run a core command and print ``expression``. With -E, the tests' own start-up hook leaves the collector alone."""
     program = (
-        "import atexit, gc, sys; from synod.cli import main; before = gc.get_stats();"
-        "atexit.register(lambda: print('importlib.metadata' in sys.modules, gc.get_stats() == before)); main()"
+        "import atexit, gc, sys; from synod.cli import main; stats, usual = gc.get_stats(), gc.get_threshold();"
+        f"atexit.register(lambda: print({expression})); main()"
     )
-    command = [sys.executable, "-c", program, "get", "key", "--endpoints", "no address"]
-    assert subprocess.run(command, capture_output=True, text=True, check=False).stdout.split() == ["False", "True"]
+    command = [sys.executable, "-E", "-c", program, "get", "key", "--endpoints", "no address"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
+
+
+def test_a_core_command_reads_no_entry_points_and_collects_no_garbage_while_it_starts():
+    assert observe_at_exit("'importlib.metadata' in sys.modules, gc.get_stats() == stats") == ["False", "True"]
+
+
+def test_the_usual_collections_resume_once_a_command_has_allocated_much():
+    assert observe_at_exit("len([[] for _ in range(300_000)]), gc.get_threshold() == usual") == ["300000", "True"]
 
 
 def test_choosing_a_store_does_not_import_the_metadata_store():
