@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import enum
+import math
 import os
 import socket
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -124,6 +126,14 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
         if here.boot_id and self.kernel.boot_id:
             return (here.boot_id, here.network_namespace) == (self.kernel.boot_id, self.kernel.network_namespace)
         return self.host == socket.gethostname() or (self.local and mounts.is_local(directory))
+
+
+def process_age_s() -> float:
+    """Return how long ago this process has started; infinity if the system does not tell."""
+    if sys.platform == "linux" and (ticks := _process_status(os.getpid()).start_ticks):
+        age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
+        return age_s if age_s >= 0 else math.inf
+    return math.inf
 
 
 class _ProcessStatus(NamedTuple):

@@ -2,6 +2,7 @@
 
 A rank finds the attempt by the name of its launch. Some launchers repeat that name, so each rank also claims its number
 in the attempt. If another process has claimed it, that attempt is an earlier one, and the rank waits for the next.
+The rank also waits until that attempt's rank 0 has shown, since the rank's own start, that it is alive.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
+from replica.client.errors import Indefinite, LeaseUnknown, Overloaded, StorageFull, Unavailable
+from replica.ownership.process import process_age_s
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import COMPLETE, RUNNING, Execution
@@ -122,6 +124,8 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
             if is_own or header.key == claims.get(claim_key(stored.key)):
                 return stored
         candidates = attempts if replay else _joinable(attempt, run, attempts)
+        if not replay and await _may_be_earlier_launch(backend, attempt, run.id):
+            candidates = []
         unclaimed = [stored for stored in candidates if claim_key(stored.key) not in claims]
         chosen = _choose(attempt, unclaimed, replay=replay)
         if chosen is not None and (chosen.fence is not None or replay):
@@ -142,6 +146,20 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
 
     await backend.files.identity.ensure()
     return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
+
+
+async def _may_be_earlier_launch(backend: Backend, attempt: Attempt, run: int) -> bool:
+    """Return True if launches look alike, and the run's lease was last renewed before this process started."""
+    if attempt.launch.unique or not attempt.launch.distributed:
+        return False
+    marker = await backend.db.get_key(backend.keys.run_markers(run)[1])
+    if marker is None or not marker.lease:
+        return False
+    try:
+        lease = await backend.db.store.describe_lease(marker.lease)
+    except LeaseUnknown:
+        return True
+    return lease.remaining_ms is not None and lease.ttl_ms - lease.remaining_ms > process_age_s() * 1000
 
 
 def _joinable(attempt: Attempt, run: Execution, attempts: list[StoredAttempt]) -> list[StoredAttempt]:

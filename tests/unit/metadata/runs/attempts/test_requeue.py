@@ -672,6 +672,20 @@ def test_points_whose_default_steps_were_taken_stay_under_their_attempt(job, hom
     assert (job.values(), job.md.attempt_metrics(job.run, 1)["loss"][0].value) == ([2], 1)
 
 
+def test_a_rank_does_not_join_a_rank_0_that_was_silent_since_its_own_start(job, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    log(job.start(step=0), [0]).flush()  # it renews its lease no more, as if it were killed
+    with monkeypatch.context() as patch:
+        patch.setattr(ranks, "JOIN_TIMEOUT_S", 0.5)
+        patch.setattr(ranks, "process_age_s", lambda: -1.0)
+        patch.setenv("RANK", "1")
+        rank = job.start(step=0)
+        patch.delenv("RANK")
+        log(job.start(step=0), [1]).flush()
+    log(rank, [2], "own").flush()
+    assert job.values("own") == [2]
+
+
 SLURM = "SLURM_JOB_ID=7 SLURM_STEP_ID=0 SLURM_RESTART_COUNT={restart} "
 TORCHRUN = "RANK={rank} WORLD_SIZE=2 TORCHELASTIC_RUN_ID=none "
 
