@@ -175,6 +175,15 @@ def test_an_object_that_was_overwritten_in_a_bucket_is_not_reused(md, tmp_path, 
     assert bucket.cat(f"{publish(md, source).uri}a.bin") == b"right"
 
 
+def test_an_overwritten_object_is_noticed_although_its_time_has_whole_seconds(md, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", f"memory://{tmp_path.name}/")
+    source, bucket = make(tmp_path / "s", {"a.bin": b"right"}), fsspec.filesystem("memory")
+    first = publish(md, source)
+    bucket.pipe(f"{first.uri}a.bin", b"wrong")
+    monkeypatch.setattr("synod.filestore.reuse.modified_ms", lambda _: first.create_time_ms // 1000 * 1000)
+    assert bucket.cat(f"{publish(md, source).uri}a.bin") == b"right"
+
+
 def test_an_inherited_format_leaves_out_no_new_rows(md, tmp_path):
     source = make(tmp_path / "s", {"1.csv": JANUARY, "known.jsonl": b'{"id": 0}\n'})
     publish(md, source, options={"format": "csv"})
