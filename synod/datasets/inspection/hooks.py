@@ -15,7 +15,7 @@ import numpy as np
 from synod.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
 from synod.datasets.inspection.layers import import_library, resolve
 from synod.datasets.inspection.records import Array
-from synod.datasets.inspection.unit_axes import Units, assume_axis, tracing, units_of
+from synod.datasets.inspection.unit_axes import Units, tracing, units_of, untraced_axis
 
 Behaviour: TypeAlias = Literal["activation", "gradient", "saliency", "gradient x activation"]
 Target: TypeAlias = int | Callable[[Any], Any] | None
@@ -178,7 +178,7 @@ class HookedModule:
         # Later calls of a recurrent cell or a shared activation were not traced.
         units = self._traced.get((layer, call)) or self._traced.get((layer, 1))
         if units is None:
-            return assume_axis(layer, shape, "unit_axis=")
+            return untraced_axis(layer, shape, "unit_axis=")
         if not units.axis or units.axis >= len(shape):
             raise WrongShape(
                 f"layer {layer!r} has the shape {shape}: which dimension holds its units? State it with unit_axis="

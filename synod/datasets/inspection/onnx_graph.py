@@ -10,7 +10,7 @@ import numpy as np
 from synod.datasets.inspection.errors import InspectionError, WrongShape
 from synod.datasets.inspection.layers import import_library, resolve
 from synod.datasets.inspection.records import Array
-from synod.datasets.inspection.unit_axes import assume_axis, onnx_unit_axes
+from synod.datasets.inspection.unit_axes import onnx_unit_axes, untraced_axis
 
 KEEP, FILL, RAW, KEPT = (f"synod.ablation.{name}" for name in ("keep", "fill", "raw", "kept"))
 """Values added to a graph, in which an ablated layer is ``raw * keep + fill``."""
@@ -100,7 +100,7 @@ class Graph:
         if self._units_first is not None or output.ndim <= 2:
             return 1 if self._units_first else -1
         if (axis := self._axes.get(self.layers[layer])) is None:
-            return assume_axis(layer, output.shape, "units_first=")
+            return untraced_axis(layer, output.shape, "units_first=")
         if axis not in {1, -1, output.ndim - 1}:
             raise WrongShape(
                 f"layer {layer!r} has the shape {output.shape}: which dimension holds its units? Give units_first="

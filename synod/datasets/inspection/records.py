@@ -11,7 +11,6 @@ and a second inspection sees the same blocks, which permits caching.
 from __future__ import annotations
 
 import hashlib
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
@@ -65,7 +64,7 @@ class Records:
 
     def __init__(self, values: Any, *, version: str | None = None, artifact: Any = None) -> None:
         if isinstance(values, str):
-            warnings.warn("the data are one string, so each character is a record: pass a list of texts", stacklevel=2)
+            raise WrongShape("the data are one string: pass a list of texts")
         self._index = pandas_index(values)
         self._frame_columns = tuple(map(str, getattr(values, "columns", ())))
         self._frame = values if hasattr(values, "columns") and hasattr(values, "dtypes") else None
@@ -128,26 +127,24 @@ class Records:
         return column_values(self._columns, name)
 
     def check_columns(self, model_name: str, features: tuple[str, ...]) -> None:
-        """Warn if a data frame's columns are not a model's features in their order. Models read them by position."""
+        """Refuse a data frame whose columns are not a model's features in their order. Models read by position."""
         if features and self._frame_columns and features != self._frame_columns:
-            warnings.warn(
-                f"the model {model_name!r} was fitted on the columns {', '.join(features)}, and reads "
-                f"{', '.join(self._frame_columns)} in their place: pass frame[network.feature_names_in_]",
-                stacklevel=3,
+            raise WrongShape(
+                f"the model {model_name!r} was fitted on the columns {', '.join(features)}, and would read "
+                f"{', '.join(self._frame_columns)} in their place: pass frame[network.feature_names_in_]"
             )
 
     def check_index(self, name: str, index: Any) -> None:
-        """Warn if pandas would pair labels with other records than their positions do."""
+        """Refuse labels that pandas would pair with other records than their positions do."""
         own = self._index
         if own is None or index is None or own.equals(index):
             return
         # Labels that are merely numbered from 0, as a new Series is, say nothing about a subset of a frame.
         is_numbered = any(list(each) == list(range(len(each))) for each in (own, index))
         if not is_numbered or set(own) == set(index):
-            warnings.warn(
-                f"the labels of {name!r} have another index than the data, and are matched by position. To match them "
-                "by index, pass labels.loc[data.index]; to confirm the positions, pass labels.to_numpy()",
-                stacklevel=3,
+            raise WrongShape(
+                f"the labels of {name!r} have another index than the data. To match them by index, pass "
+                "labels.loc[data.index]; to match them by position, pass labels.to_numpy()"
             )
 
     def __len__(self) -> int:

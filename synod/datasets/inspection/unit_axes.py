@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import itertools
 import re
-import warnings
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
+
+from synod.datasets.inspection.errors import WrongShape
 
 _CHANNELS_FIRST: Final = re.compile(r"_?(conv(_transpose)?[123]d|convolution)")
 _UNITS_LAST: Final = re.compile(
@@ -130,12 +131,8 @@ def onnx_unit_axes(graph: Any) -> Mapping[str, int]:
     return {name: units.axis for name, units in found.items() if units.axis is not None}
 
 
-def assume_axis(layer: str, shape: tuple[int, ...], option: str) -> int:
-    """Return the conventional unit axis of a layer that follows no layer with weights, and warn of the guess."""
-    axis = 1 if len(shape) == 4 else len(shape) - 1
+def untraced_axis(layer: str, shape: tuple[int, ...], option: str) -> int:
+    """Return the unit axis of a layer that follows no layer with weights. Raises `WrongShape` if several could be."""
     if sum(size > 1 for size in shape[1:]) > 1:
-        warnings.warn(
-            f"layer {layer!r} has the shape {shape}, and dimension {axis} is taken for its units: give {option}",
-            stacklevel=2,
-        )
-    return axis
+        raise WrongShape(f"layer {layer!r} has the shape {shape}: say which dimension holds its units, with {option}")
+    return 1 if len(shape) == 4 else len(shape) - 1

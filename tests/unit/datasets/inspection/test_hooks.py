@@ -125,7 +125,7 @@ def test_an_axis_that_cannot_be_traced_is_asked_for():
     with pytest.raises(WrongShape, match="which dimension"):
         torch_model(module, "1").extract(points)
     assert torch_model(module, "1", unit_axis={"1": 1}).extract(points)["1"].shape == (2, 4, 3)
-    with pytest.warns(UserWarning, match="dimension 2 is taken for its units"):
+    with pytest.raises(WrongShape, match="which dimension"):
         torch_model(module[1:], "1").extract(points)
 
 

@@ -15,6 +15,7 @@ from synod.datasets.inspection import (
     torch_model,
     verify,
 )
+from synod.datasets.inspection.errors import WrongShape
 from synod.datasets.inspection.layers import resolve
 
 pytestmark = pytest.mark.heavy
@@ -162,14 +163,14 @@ def test_a_given_version_does_not_keep_the_cached_layers_and_axes(tmp_path):
         assert len(found.sheets[0].score) == units
 
 
-def test_a_frame_with_other_columns_than_a_network_was_fitted_on_gives_a_warning():
+def test_a_frame_with_other_columns_than_a_network_was_fitted_on_is_refused():
     frame = pytest.importorskip("pandas").DataFrame(POINTS, columns=list("abc"))
     network = SimpleNamespace(
         coefs_=[np.eye(3)] * 2, intercepts_=[np.zeros(3)] * 2, activation="relu", feature_names_in_=frame.columns
     )
     model, labels = sklearn_model(network), annotated({"right": POINTS[:, 0] > 0})
     inspect(model, frame, labels, "correlation")
-    with pytest.warns(UserWarning, match="fitted on the columns a, b, c"):
+    with pytest.raises(WrongShape, match="fitted on the columns a, b, c"):
         inspect(model, frame[list("cba")], labels, "correlation")
-    with pytest.warns(UserWarning, match="fitted on the columns a, b, c"):
+    with pytest.raises(WrongShape, match="fitted on the columns a, b, c"):
         verify(model, frame[list("cba")], [0], draws=2)

@@ -86,17 +86,17 @@ def test_a_missing_text_is_named(missing):
         Records(["a", missing])
 
 
-def test_one_string_gives_a_warning():
-    with pytest.warns(UserWarning, match="each character is a record"):
+def test_one_string_is_refused():
+    with pytest.raises(WrongShape, match="one string"):
         Records("a text")
 
 
 @pytest.mark.parametrize("make", [categorical, numeric, lambda name, labels: {name: labels}])
-def test_labels_in_another_order_than_the_frame_give_a_warning(make):
+def test_labels_in_another_order_than_the_frame_are_refused(make):
     pandas = pytest.importorskip("pandas", reason="needs pandas")
     frame = pandas.DataFrame({"a": np.arange(40.0)})
     labels = frame["a"] % 3 == 0
-    with pytest.warns(UserWarning, match="'y' have another index"):
+    with pytest.raises(WrongShape, match="'y' have another index"):
         inspect(np.asarray, frame, make("y", labels[::-1]), measures=["correlation"])
     inspect(np.asarray, frame[::-1], make("y", labels[::-1]), measures=["correlation"])
     inspect(np.asarray, frame[5:], make("y", labels[5:].reset_index(drop=True)), measures=["correlation"])
