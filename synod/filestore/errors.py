@@ -68,7 +68,7 @@ class UnsafeName(ContentError, ValueError):
 
 
 class DataWarning(UserWarning):
-    """Something was guessed or skipped. The message names the option that controls it."""
+    """A file was read in an unusual way, or left out. The message names the option that controls it."""
 
 
 def warn_about(subject: object, message: str) -> None:

@@ -92,6 +92,12 @@ def repair(
             sources = [last_check(metadata, data)]
             findings = stored_findings(metadata.open(sources[0].id))
             labelled_cells = sources[0].custom.get("labelled_cells")
+        if accept_above is not None and labelled_cells == 0:
+            raise click.UsageError(
+                "the check had no labels, so its scores are not probabilities, and --accept-above would rewrite "
+                "correct values. Nothing was published. Check again with --labels, or review the file of --findings "
+                "and pass only that, with --accept"
+            )
         made, corrections = repairing.repair(
             metadata,
             data,
@@ -103,12 +109,6 @@ def repair(
             types=parse_types(types),
             reformat=reformat,
             dry_run=dry_run,
-        )
-    if accept_above is not None and labelled_cells == 0 and corrections:
-        label_files.warn(
-            "the check had no labels, so its scores are not probabilities, and --accept-above can rewrite correct "
-            f"values. Review the listed cells; {data.name} still has the old values. For probabilities, check it with "
-            "--labels"
         )
         if not as_json and click.get_current_context().get_parameter_source("limit") is ParameterSource.DEFAULT:
             limit = len(corrections)

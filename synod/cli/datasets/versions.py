@@ -82,7 +82,7 @@ def publish(
     """Publish DATA, a file, a directory or a URI, as the next version of NAME.
 
     Local files are copied and checksummed, so a reader gets exactly what was published. A table's format is detected,
-    with a warning for each guess; the flags override that, and are stored with the version.
+    and a doubtful one is refused; the flags decide it, and are stored with the version.
     """
     if uri and copy is False:
         raise click.UsageError("--uri copies the data, so it cannot be used with --no-copy")
@@ -143,12 +143,13 @@ def read(
         if output is not None:
             protect_labels(output)
             write_table(table, output)
+        elif as_json:
+            _require_finite(table)
     if output is not None:
         click.echo(f"wrote {counted(len(table), 'row')} to {printable(str(output))}", err=as_json)
         return
     rows = table.to_pylist()
     if as_json:
-        _warn_of_infinities(table)
         _warn_of_bytes(table)
         for row in rows:
             click.echo(json_text(to_jsonable(row)))
@@ -189,6 +190,8 @@ def write_table(table: Any, path: Path) -> None:
     from synod.datasets.content import ContentError
 
     suffix = path.suffix.lower()
+    if suffix not in {".parquet", ".csv"}:
+        _require_finite(table)
     is_pipe = path.exists() and not path.is_file()
     try:
         with path.open("wb") if is_pipe else AtomicFile(path.resolve(), durable=False) as file:
@@ -213,17 +216,18 @@ def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
 
             arrow_csv.write_csv(durations_as_text(table), file)
         case _:
-            _warn_of_infinities(table)
             _warn_of_bytes(table)
             for batch in table.to_batches(max_chunksize=10_000):
                 file.writelines(f"{json_text(to_jsonable(row))}\n".encode() for row in batch.to_pylist())
 
 
-def _warn_of_infinities(table: Any) -> None:
+def _require_finite(table: Any) -> None:
+    from synod.datasets.content import ContentError
+
     for name, column in zip(table.column_names, table.columns, strict=True):
         if any(map(_has_infinity, column.chunks)):
-            message = f"the column {name!r} has infinite values, which become null in JSON; Parquet keeps them"
-            click.echo(f"Warning: {printable(message)}", err=True)
+            problem = f"the column {name!r} has infinite values, which JSON cannot hold"
+            raise ContentError(f"{problem}. Nothing was written: write .parquet or .csv, or leave out that column")
 
 
 def _has_infinity(array: Any) -> bool:

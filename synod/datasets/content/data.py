@@ -164,9 +164,9 @@ class Data:
             view._split = name
             self._base._warn_of_list(name)
         elif name in directories and self.is_table and self._split is None:
-            view._split = name
-            message = f"split({name!r}) is that of the directory; call it again to select that of {own[name]} within it"
-            warn_about(self.name, message)
+            view._split = name  # both apply, because either alone may hold samples that the other sets aside
+            if self._may_select(own, name):
+                view._package_split = name
         elif self._may_select(own, name):
             view._package_split = name
         else:
@@ -317,7 +317,7 @@ class Data:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings issued at publication about guesses and skipped files."""
+        """The warnings issued at publication about unusual readings and skipped files."""
         return self._base._table_manifest.warnings
 
     @functools.cached_property
@@ -689,7 +689,10 @@ class Data:
         import pyarrow as pa
 
         schema, table, conditions = self._select_schema(columns), self._base._table, self._parse_filters(filters)
-        expressions = [pickle.dumps(each.expression) for each in conditions]
+        try:
+            expressions = [pickle.dumps(each.expression) for each in conditions]
+        except pa.ArrowNotImplementedError as error:
+            raise ContentError(f"by_row cannot cache this filter ({error}): refer to its columns by name") from None
         joins = self._package_split, [(each.label, each.key) for each in self._joined_tables]
         key = repr((self._identity, self._split, columns, expressions, joins))
 

@@ -12,7 +12,9 @@ import msgspec
 from synod.filestore.errors import ContentError
 
 Warn = Callable[[str], None]
-"""Receives the description of a guess."""
+"""Receives a remark on how a file was read. Publishing and checks refuse one that `describe_guess` has worded."""
+
+_GUESS: Final = ", which is a guess: "
 
 TYPE_NAMES: Final = {
     **dict.fromkeys(("string", "str", "text"), "string"),
@@ -119,3 +121,13 @@ def _type_name(column: str, kind: Any) -> str:
             f"{', '.join(_PARSED_TYPES)}, or a format such as %d.%m.%Y or %H:%M"
         )
     return name
+
+
+def describe_guess(reading: str, advice: str) -> str:
+    """Word a remark about a file that has another plausible reading, with other rows, cells or splits."""
+    return f"{reading}{_GUESS}{advice}"
+
+
+def is_guess(message: str) -> bool:
+    """Return True for a remark that `describe_guess` has worded."""
+    return _GUESS in message

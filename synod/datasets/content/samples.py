@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ctypes
 import inspect
-import logging
 import multiprocessing
 import operator
 import os
@@ -34,8 +33,6 @@ Transform = Callable[[dict[str, Any]], Any]
 
 CALLERS_MAX: Final = 12
 """How many frames are searched for a sampler."""
-
-_log = logging.getLogger("synod.datasets")
 
 
 class Samples(ABC):
@@ -247,8 +244,6 @@ class JoinedFiles(FileSamples):
 class Shard(Samples):
     """One rank's samples, in the order of one epoch. Created by `Samples.shard`."""
 
-    _has_warned = False
-
     def __init__(
         self, samples: Samples | Sequence[Any], seed: int | None, rank: int, world_size: int, remainder: str
     ) -> None:
@@ -282,12 +277,10 @@ class Shard(Samples):
             self._epoch = multiprocessing.RawValue(ctypes.c_uint32, self._epoch)
 
     def __len__(self) -> int:
-        if self._positions.step > 1 and not self._has_warned and (sampler := _dividing_caller()):
-            self._has_warned = True
-            _log.warning(
-                "this shard is already one rank's share, and a distributed sampler (%s) divides it again, so each "
-                "epoch skips samples. Lightning, Trainer and Accelerate add such a sampler: leave out shard()",
-                sampler,
+        if self._positions.step > 1 and (sampler := _dividing_caller()):
+            raise ValueError(
+                f"this shard is already one rank's share, and a distributed sampler ({sampler}) would divide it again, "
+                "and skip samples. Lightning, Trainer and Accelerate add such a sampler: leave out shard()"
             )
         return len(self._positions)
 

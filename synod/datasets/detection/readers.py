@@ -21,7 +21,7 @@ import msgspec
 from replica.extras import extra
 from replica.files.textfiles import read_text
 from synod.datasets.content.data import Data
-from synod.datasets.content.options import ReadOptions, Warn, declared_decimal, is_parsed_type, read_options
+from synod.datasets.content.options import ReadOptions, Warn, declared_decimal, is_guess, is_parsed_type, read_options
 from synod.datasets.content.tables.cells import float_fields, read_cells
 from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
 from synod.datasets.detection.cells import Column, are_present, text
@@ -42,7 +42,7 @@ BATCH_ROWS: Final = 4096
 
 
 def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
-    """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
+    """Read a table from a file or URL. One with several plausible readings is refused unless ``options`` decide.
 
     ``path`` may also be the data of a version (``md.open("name@1.0.0")``), which is read with its own options and
     those that `Data.with_options` accepts.
@@ -51,11 +51,15 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     """
     if isinstance(path, Data):
         return _read_version(path, read_options(options))
+
+    def warn(message: str) -> None:
+        if is_guess(message):
+            raise TableError(f"{path}: {message}")
+        warn_about(path, message)
+
     try:
         given = read_options(options)
-        names, columns, floats, file_format, stored, separator = read_cells(
-            str(path), given, partial(warn_about, path), CELLS_MAX
-        )
+        names, columns, floats, file_format, stored, separator = read_cells(str(path), given, warn, CELLS_MAX)
     except NotATable as error:
         raise TableError(str(error)) from None
     if not any(columns):

@@ -25,7 +25,7 @@ from synod.datasets.content.connectors.type_inference import COMMA
 from synod.datasets.content.delimited.dialect import Dialect
 from synod.datasets.content.layouts.discovery import describe
 from synod.datasets.content.manifest import Manifest
-from synod.datasets.content.options import TYPE_NAMES, Warn, read_options
+from synod.datasets.content.options import TYPE_NAMES, Warn, is_guess, read_options
 from synod.datasets.content.publishing.omissions import confirm_omissions
 from synod.datasets.content.tables.formats import TableFile, archive_members
 from synod.datasets.content.tables.table import Table
@@ -169,6 +169,8 @@ class StagedCopy:
         manifest = describe(self._files, self._open, options, directory=self._data._fileset.is_directory)
         if not manifest.format:
             raise TableError("; ".join(["the corrected files would not be a table", *manifest.warnings]))
+        if guess := next(filter(is_guess, manifest.warnings), None):
+            raise TableError(f"{guess}. Publish the table again with that option, and repair that version")
         return manifest
 
 

@@ -1,8 +1,7 @@
-"""One rank of a job that reads a version with each framework. It prints the rows of each epoch, and the warnings."""
+"""One rank of a job that reads a version with each framework. It prints the rows of each epoch, and any refusal."""
 
 import gc
 import json
-import logging
 import os
 import sys
 from unittest import mock
@@ -52,8 +51,7 @@ def with_trainer(net, loader):
 
 def main(example):
     torch.distributed.init_process_group("gloo")
-    warnings, results = [], {}
-    logging.getLogger("synod.datasets").addFilter(warnings.append)
+    results = {}
     store, path = f"file:store-{torch.distributed.get_rank()}", os.pathsep.join(sys.path)
     with mock.patch.dict(os.environ, SYNOD_ENDPOINTS=store, PYTHONPATH=path):  # a child process verifies the store
         synod.publish("people", {"id": range(192), "age": range(192)})
@@ -61,9 +59,13 @@ def main(example):
             exec(example, names := {"synod": synod, "torch": torch})
             loaders = {"manual": names["loader"], "shard": torch.utils.data.DataLoader(names["rows"].shard(), 8)}
             for name, loader in loaders.items():
-                warnings.clear()
-                train(net := Net(), loader)
-                results[f"{train.__name__} {name}"] = {"rows": net.seen, "warnings": len(warnings)}
+                net, is_refused = Net(), False
+                try:
+                    train(net, loader)
+                except ValueError as error:
+                    if not (is_refused := "leave out shard()" in str(error)):
+                        raise
+                results[f"{train.__name__} {name}"] = {"rows": net.seen, "is_refused": is_refused}
     sys.stdout.write(f"\n{json.dumps(results)}\n")
     torch.distributed.destroy_process_group()
 

@@ -17,7 +17,7 @@ from .trainers_support import HERE, LAUNCHER, PYTHON, VARIABLES
 @pytest.mark.peers
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(not PYTHON.exists(), reason="needs the peer pytorch: make peers")
-def test_each_row_is_seen_once_or_there_is_a_warning(tmp_path):
+def test_each_row_is_seen_once_or_the_shard_is_refused(tmp_path):
     (example,) = re.findall(r"```python\n(.*?)```", (DOCS / "how-to/datasets.md").read_text(), re.DOTALL)
     with socket.create_server(("127.0.0.1", 0)) as server:
         job = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(server.getsockname()[1]), "TORCHELASTIC_RUN_ID": "job"}
@@ -33,8 +33,10 @@ def test_each_row_is_seen_once_or_there_is_a_warning(tmp_path):
     with ThreadPoolExecutor(2) as pool:
         first, second = pool.map(run, "01")
     outcomes = {
-        name: (sorted(each["rows"] + second[name]["rows"]) == list(range(192)), each["warnings"])
+        name: (sorted(each["rows"] + second[name]["rows"]) == list(range(192)), each["is_refused"])
         for name, each in first.items()
     }
-    whole = dict.fromkeys(("plain manual", "plain shard", "with_lightning manual", "with_trainer manual"), (True, 0))
-    assert outcomes == whole | dict.fromkeys(("with_lightning shard", "with_trainer shard"), (False, 1))
+    whole = dict.fromkeys(
+        ("plain manual", "plain shard", "with_lightning manual", "with_trainer manual"), (True, False)
+    )
+    assert outcomes == whole | dict.fromkeys(("with_lightning shard", "with_trainer shard"), (False, True))

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from replica.text.plurals import counted
 from synod.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
 from synod.datasets.content.delimited.headers import classify_cell, fill_names, find_header, is_evident_header
-from synod.datasets.content.options import ReadOptions, Warn
+from synod.datasets.content.options import ReadOptions, Warn, describe_guess
 from synod.datasets.content.tables.formats import TableFile, WrongEncoding, suffix_of
 from synod.datasets.missing_values import MISSING
 from synod.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
@@ -61,7 +61,8 @@ def detect(file: TableFile, options: ReadOptions, warn: Warn) -> tuple[Dialect, 
 def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult:
     if options.quoting is not None:
         return _scan(file, replace(base, quoting=options.quoting), options)
-    literal = "quotes were read as ordinary characters, because {}: set quoting to confirm or change that"
+    literal = "quotes were read as ordinary characters, because {}"
+    advice = "set quoting (--quoting or --no-quoting)"
     try:
         quoted = _scan(file, base, options)
     except MalformedRow:
@@ -73,24 +74,24 @@ def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> Sca
         scan = _try_scan(file, replace(base, quoting=False), options)
         if scan is None or not _may_be_unquoted(file, scan):
             raise
-        scan.warnings.append(literal.format("they do not pair up"))
+        scan.warnings.append(f"{literal.format('they do not pair up')}: set quoting to confirm or change that")
         return scan
     if quoted.merged:
         line, numbered = quoted.merged[0]
         scan = _try_scan(file, replace(base, quoting=False), options)
         tabs = quoted.dialect.separator == "\t"
         if scan is not None and (numbered or tabs):
-            scan.warnings.append(literal.format(f"the one in line {line} would merge several rows"))
+            scan.warnings.append(
+                describe_guess(literal.format(f"the one in line {line} would merge several rows"), advice)
+            )
             return scan
         if numbered or tabs or (scan is not None and len(quoted.merged) < 3):
-            quoted.warnings.append(
-                f"the quote in line {line} was taken to begin a cell of several lines, which look like rows: "
-                "set quoting to confirm or change that"
-            )
+            reading = f"the quote in line {line} was taken to begin a cell of several lines that look like rows"
+            quoted.warnings.append(describe_guess(reading, advice))
     elif quoted.dialect.separator == "\t" and _has_bare_quotes(file, quoted.dialect):
         scan = _try_scan(file, replace(base, quoting=False), options)
         if scan is not None:
-            scan.warnings.append(literal.format("other cells have quotes that are not escaped"))
+            scan.warnings.append(describe_guess(literal.format("other cells have quotes that are not escaped"), advice))
             return scan
     return quoted
 
@@ -243,7 +244,8 @@ def _is_one_column(rows: Sequence[list[str]], separator: str, options: ReadOptio
     prose = all(cell.startswith(" ") for row in wide for cell in row[1:])
     if is_evident_header(wide[0], wide[1:]) or not (prose or any(len(row) != len(wide[0]) for row in wide)):
         return False
-    warn(f"the first row has one cell, so {separator!r} was not taken for a separator: set header, or separator")
+    reading = f"the first row has one cell, so {separator!r} was not taken for a separator"
+    warn(describe_guess(reading, "set header (--header) to confirm, or separator (--separator)"))
     return True
 
 

@@ -1,4 +1,4 @@
-"""Heuristics that find the header among the first rows of a table. Each uncertain guess gives a warning."""
+"""Heuristics that find the header among the first rows of a table. They report each uncertain result as a guess."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import Final
 
 from replica.text.plurals import counted
-from synod.datasets.content.options import ReadOptions, Warn
+from synod.datasets.content.options import ReadOptions, Warn, describe_guess
 from synod.datasets.missing_values import MISSING
 from synod.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
 from synod.filestore.errors import NotATable
@@ -106,7 +106,8 @@ def _skip_titles(rows: Sequence[Row], start: int, warn: Warn) -> int:
         for cell, _, kind in _profile_columns(first, body)
     )
     if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups):
-        warn(f"the first {count} row(s) were taken for a title and left out: set skip_rows to confirm, or header")
+        advice = "set skip_rows (--skip-rows) to confirm, or header (--header)"
+        warn(describe_guess(f"the first {count} row(s) were taken for a title", advice))
     return indexes[count]
 
 
@@ -149,10 +150,8 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
         if not lookalikes and not any(_is_prose(cell, values) for cell, values, _ in columns):
             return True
         header = lookalikes < 2
-    if header:
-        warn("the first row looks like data, and was taken for the header: set header to confirm or change that")
-    else:
-        warn("the first row looks like data, so no header was assumed: set header to confirm or change that")
+    reading = "and was taken for the header" if header else "so no header was assumed"
+    warn(describe_guess(f"the first row looks like data, {reading}", "set header (--header or --no-header)"))
     return header
 
 

@@ -18,6 +18,7 @@ from synod.datasets.content.layouts.media_layouts import MediaFinder
 from synod.datasets.content.layouts.partitions import partition_types
 from synod.datasets.content.layouts.sample_discovery import SampleFinder, is_media, media_files, metadata_files
 from synod.datasets.content.layouts.splits import (
+    SEVERAL_SPLITS,
     Splits,
     is_named_as_split,
     splits_above_classes,
@@ -35,7 +36,7 @@ from synod.datasets.content.manifest import (
     SampleLayout,
     TableLayout,
 )
-from synod.datasets.content.options import ReadOptions, is_clock_format, is_parsed_type
+from synod.datasets.content.options import ReadOptions, describe_guess, is_clock_format, is_guess, is_parsed_type
 from synod.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 from synod.filestore.errors import MissingLibrary, NotATable
 from synod.filestore.files import File
@@ -79,6 +80,7 @@ class Warnings:
     def messages(self) -> tuple[str, ...]:
         """Return up to `WARNINGS_MAX` messages, followed by a count of the rest."""
         lines = [f"{abbreviate(files, 3)}: {message}" if files else message for message, files in self._files.items()]
+        lines.sort(key=is_guess, reverse=True)  # publishing must see a guess, however many other messages there are
         more = len(lines) - WARNINGS_MAX
         return (*lines[:WARNINGS_MAX], *([f"and {counted(more, 'more warning')}"] if more > 0 else []))
 
@@ -423,14 +425,15 @@ def _keep_assigned(selection: Selection, warnings: Warnings, *, is_declared: boo
         assigned = Counter(name for members in selection.splits.values() for name in members)
         for name in selection.names:
             if assigned[name] > 1 and not is_declared:
-                warnings.add(name, "in several splits by its path: rename it, or set splits to false")
+                warnings.add(name, SEVERAL_SPLITS)
             if name not in assigned:
                 warnings.add(name, "in no split, and left out of the table: set splits to false to read all files")
                 selection.left_out[name] = "split"
         selection.names = [name for name in selection.names if name in assigned]
     else:
         for name in filter(is_named_as_split, selection.names):
-            warnings.add(name, "named like a split, and merged with files that are not: set splits to false to confirm")
+            reading = "named like a split, and merged with files that are not"
+            warnings.add(name, describe_guess(reading, "rename them, or set splits to false (--no-splits) to confirm"))
 
 
 def _classified_texts(names: Sequence[str]) -> list[str]:

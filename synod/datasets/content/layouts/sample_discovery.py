@@ -12,7 +12,7 @@ from synod.datasets.content.connectors.registry import FileWarn
 from synod.datasets.content.layouts.class_directories import find_classes
 from synod.datasets.content.layouts.companions import are_kinds
 from synod.datasets.content.layouts.file_references import resolve_references
-from synod.datasets.content.layouts.splits import Splits
+from synod.datasets.content.layouts.splits import SEVERAL_SPLITS, Splits
 from synod.datasets.content.manifest import Manifest, SampleLayout
 from synod.datasets.content.tables.formats import SUFFIXES, suffix_of
 from synod.filestore.errors import NotATable
@@ -99,9 +99,10 @@ class SampleFinder:
         splits: dict[str, list[int]] = {split: [] for split in self._splits}
         for position, name in enumerate(deciding):
             found = [split for split, members in self._splits.items() if name in members]
-            if splits and len(found) != 1:
-                problem = "several splits" if found else "no split"
-                self._warn(names[position], f"in {problem} by its path: move it, or set splits to false")
+            if len(found) > 1:
+                self._warn(names[position], SEVERAL_SPLITS)
+            elif splits and not found:
+                self._warn(names[position], "in no split by its path: move it, or set splits to false")
             for split in found:
                 splits[split].append(position)
         return SampleLayout(

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from replica.extras import extra
+from synod.datasets.content.options import describe_guess
 from synod.filestore.errors import NotATable
 
 Splits = dict[str, list[str]]
@@ -17,6 +18,10 @@ KEYWORDS: Final = {
     "validation": "validation|valid|val|dev",
     "test": "test|testing|eval|evaluation",
 }
+
+SEVERAL_SPLITS: Final = describe_guess(
+    "in several splits by its path", "rename it, or set splits to false (--no-splits)"
+)
 
 _SHARD: Final = re.compile(r"(?:data/)?(\w[\w.]*)-\d{5}-of-\d{5}[^/]*\.[^/]*")
 _PARTITION: Final = re.compile(r"[^/=]+=[^/]*/")

@@ -99,10 +99,10 @@ class Predecessor:
         """Raise `NotATable` if rows are dropped. An inherited option confirms that for no file that came later."""
         own, old = read_options(given), self.manifest
         known = {file.name for file in old.files} - set(member_names(old)) if old.table else ()
+        self._check_skipped_rows(given, new, open_file)  # first, because lost lines also put the header in doubt
         require_all_rows(own, new, open_file, known=known)
         if is_addition and self._version is not None:
             require_same_layout(old, new, own, self._version.name or "")
-        self._check_skipped_rows(given, new, open_file)
 
     def _check_skipped_rows(
         self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, open_file: Callable[[File], Any]

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from synod.datasets.content.layouts.discovery import Omission, find_left_out
 from synod.datasets.content.manifest import Manifest
-from synod.datasets.content.options import ReadOptions
+from synod.datasets.content.options import ReadOptions, is_guess
 from synod.filestore.errors import NotATable
 from synod.filestore.files import File
 from synod.filestore.listing import abbreviate
@@ -27,7 +27,9 @@ _ADVICE: Final[dict[Omission, str]] = {
 def require_all_rows(
     given: ReadOptions, manifest: Manifest, open_file: Callable[[File], Any], *, known: Container[str] = ()
 ) -> None:
-    """Raise `NotATable` if a table leaves out a file that is not ``known``, and no ``given`` option confirms it."""
+    """Raise `NotATable` for a guess, or if a file is left out that is neither ``known`` nor confirmed by an option."""
+    if guess := next(filter(is_guess, manifest.warnings), None):
+        raise NotATable(f"{guess}. Nothing was published")
     left_out = find_left_out(manifest, open_file)
     for omission, advice in _ADVICE.items():
         is_confirmed = given.splits if omission == "split" else given.format

@@ -71,7 +71,7 @@ def write(
     check: Check | None = None,
     last: LastVersion | None = None,
 ) -> tuple[str, str, Manifest]:
-    """Store data, and return its URI, digest and manifest. Each guess issues a `DataWarning`.
+    """Store data, and return its URI, digest and manifest. Each of the manifest's warnings is a `DataWarning`.
 
     Args:
         data: a pandas or Polars frame, an Arrow table, a mapping of columns, or a path or URI.

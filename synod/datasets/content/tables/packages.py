@@ -206,8 +206,8 @@ def _read_tables(parts: Mapping[str, Part]) -> dict[str, tuple[Part, Any]]:
     for label, part in parts.items():
         artifact = part.artifact
         if artifact.type == SPLIT and not artifact.uri:
-            warn_about(label, "this split has no data, so it selects no samples: the package yields all of them")
-        elif artifact.type == SPLIT:
+            raise _refusal(label, "it has no data. Publish it with its samples' keys, or open the data set itself")
+        if artifact.type == SPLIT:
             try:
                 found[label] = part, part._all_rows()
             except ContentError as error:

@@ -60,13 +60,14 @@ def test_an_unknown_output_suffix_is_rejected_before_reading(run):
     assert ".parquet" in run("read", "nothing", "--output", "x.xls", status=2)
 
 
-def test_a_guess_gives_a_warning_unless_flags_are_set(run, tmp_path):
+def test_a_guess_is_refused_unless_flags_are_set(run, tmp_path):
     path = tmp_path / "t.csv"
     path.write_bytes("1.200;José\n950;Zoë\n".encode("cp1252"))
-    assert run("publish", "t", path, "--encoding", "cp1252").count("Warning: t: t.csv:") == 1
+    assert "--no-header" in run("publish", "t", path, "--encoding", "cp1252", status=1)
+    assert "--no-header" in run("check", path, "--encoding", "cp1252", status=2)
     flags = ["--names", "n,name", "--encoding", "cp1252"]
     assert (
-        run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float", "--no-copy") == "published t@1.1.0\n"
+        run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float", "--no-copy") == "published t@1.0.0\n"
     )
     assert run("read", "t", "--limit", 1).split() == ["n", "name", "1200.0", "José"]
     assert "--encoding windows-1252" in run("check", path, status=2)
@@ -183,7 +184,9 @@ def test_an_export_reports_what_its_format_cannot_hold(run, tmp_path):
     (kept := tmp_path / "kept.csv").write_text("earlier")
     assert "write .parquet" in run("read", "t", "--output", kept, status=1)
     assert kept.read_text() == "earlier"
-    assert "column 'x' has infinite values" in run("read", "t", "--output", tmp_path / "t.jsonl")
+    assert "column 'x' has infinite values" in run("read", "t", "--output", tmp_path / "t.jsonl", status=1)
+    assert not (tmp_path / "t.jsonl").exists()
+    assert "column 'x' has infinite values" in run("read", "t", "--json", status=1)
     assert "Warning" not in run("read", "t", "--columns", "list", "--output", tmp_path / "t.jsonl")
     run("read", "t", "--output", tmp_path / "t.parquet")
     assert pq.read_table(tmp_path / "t.parquet").to_pydict() == table.to_pydict()

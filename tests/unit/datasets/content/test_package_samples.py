@@ -202,13 +202,29 @@ def test_whole_files_of_a_table_cannot_bypass_a_split_of_its_rows(md):
     ("kind", "arguments", "message", "count"),
     [
         ("split", {"data": {"name": ["cat/1.png", "cat/2.png"]}}, "1 of its keys name no sample", 1),
-        ("split", {"properties": {"seed": 1}}, "has no data", 2),
         ("annotation", {"uri": "file:///masks/"}, "is not joined", 2),
     ],
 )
 def test_a_part_that_may_not_do_what_was_meant_warns(md, images, *, kind, arguments, message, count):
     with pytest.warns(DataWarning, match=message):
         assert len(md.open(md.package("p", [images, publish(md, kind, "part", [images], **arguments)]))) == count
+
+
+def test_a_split_without_data_is_refused_when_it_is_read(md, images):
+    package = md.open(md.package("p", [images, publish(md, "split", "s", [images], properties={"seed": 1})]))
+    with pytest.raises(WrongKey, match="has no data"):
+        len(package)
+
+
+def test_a_split_that_the_directory_and_the_package_both_name_has_no_sample_that_either_sets_aside(md, tmp_path):
+    (source := tmp_path / "source").mkdir()
+    (source / "train.csv").write_text("id\n1\n2\n")
+    (source / "test.csv").write_text("id\n3\n")
+    rows = publish(md, "dataset", "d", data=source, key="id")
+    parts = publish(md, "split", "s", [rows], data={"id": [1, 2], "split": ["train", "validation"]})
+    train = md.open(md.package("p", [rows, parts])).split("train")
+    assert [row["id"] for row in train] == [row["id"] for row in train.split("train")] == [1]
+    assert [row["id"] for row in train.split("validation")] == [2]
 
 
 def test_only_an_annotation_may_have_several_rows_per_key(md):

@@ -108,6 +108,18 @@ def test_seed_and_epoch_decide_the_order(data, monkeypatch):
         data.shard(rank=2, world_size=2)
 
 
+def test_a_sampler_may_not_divide_a_shard_again(data):
+    class DistributedSampler:
+        def __init__(self, samples, num_replicas):
+            self.num_replicas = num_replicas
+            self.count = len(samples)
+
+    shard = data.shard(rank=0, world_size=2)
+    assert DistributedSampler(shard, 1).count == len(shard)
+    with pytest.raises(ValueError, match="leave out shard"):
+        DistributedSampler(shard, 2)
+
+
 @pytest.mark.pytorch
 @pytest.mark.filterwarnings("ignore:This DataLoader will create")
 @pytest.mark.parametrize("start", ["fork", "spawn"])

@@ -125,6 +125,13 @@ def test_any_bytes_are_a_table_or_refused(saved):
     assert read > 5
 
 
+def test_a_first_row_that_may_be_data_is_refused(saved):
+    path = saved("Ek,1 Elm St\nLi,22 Oak Rd\n")
+    with pytest.raises(TableError, match="set header"):
+        read_table(path)
+    assert len(cells(read_table(path, {"header": False}))) == 2
+
+
 def test_whole_rows_as_they_should_be_are_labels(saved):
     table = read_table(saved(PLAIN))
     labels = read_labels(saved("row,name,city,size\n3,Cy,Linz,3\n"), table)

@@ -300,8 +300,8 @@ def test_each_line_that_is_not_applied_is_reported(cli):
 @pytest.mark.heavy
 def test_a_town_and_its_zip_code_are_not_both_changed(cli):
     cli.publish(dirty := with_cell(PEOPLE, 40, 3, "73301"))
-    cli("check people@1.0.0")
-    cli("repair people@1.0.0 --accept-above 0.5")
+    cli("check people@1.0.0 --findings findings.csv")
+    cli("repair people@1.0.0 --accept findings.csv")
     town, code = cli.latest()[40][2:]
     assert TOWNS[town] == code or cli.latest() == dirty
 
@@ -314,8 +314,8 @@ def test_scores_without_labels_are_not_called_probabilities(cli, labels):
     said = cli(f"check people@1.0.0 --findings findings.csv --html page.html {labels}")
     assert ("probab" in said) == ("probab" in Path("page.html").read_text()) == bool(labels)
     for source in ("", "--accept findings.csv"):
-        said = cli(f"repair people@1.0.0 --accept-above 0.5 --dry-run {source}")
-        assert "Bostno" in said
+        said = cli(f"repair people@1.0.0 --accept-above 0.5 --dry-run {source}", status=0 if labels else 2)
+        assert ("Bostno" in said) == bool(labels)
         assert ("scores are not probabilities" in said) != bool(labels)
 
 

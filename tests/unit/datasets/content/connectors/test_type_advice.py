@@ -136,6 +136,12 @@ def test_a_filter_finds_missing_values(table, cell, missing):
             assert rows(filters) == []
 
 
+def test_by_row_refuses_a_filter_by_position(table):
+    data = table("t.csv", "n,x\n1,a\n")
+    with pytest.raises(ContentError, match="by name"):
+        len(data.by_row(filters=pc.field(0) > 0))
+
+
 @pytest.mark.parametrize("cell", ["0001-01-01T00:00:00+01:00", "9999-12-31T23:59:59-05:00"])
 def test_a_time_at_the_end_of_the_calendar_is_published_as_text(table, cell):
     assert "No type reads" in follow_advice(table, [cell])[0]

@@ -8,7 +8,6 @@ import io
 import json
 import lzma
 import random
-import warnings
 import zipfile
 
 import pandas as pd
@@ -138,7 +137,7 @@ def test_a_column_of_amounts_with_decimal_commas_is_not_split(table):
 
 TWO = ["column 1", "column 2"]
 
-# The file, its rows, and the option that the warning names, with the value that confirms the guess.
+# The file, its rows, and the option that the refusal names, with the value that confirms the guess.
 GUESSED = {
     "no header": ("t.csv", "5.1,a\n4.9,b\n", [TWO, [5.1, "a"], [4.9, "b"]], {"header": False}),
     "no header, one row": ("t.csv", "5,7\n", [TWO, [5, 7]], {"header": False}),
@@ -171,12 +170,17 @@ GUESSED = {
         {"quoting": False},
     ),
     "stray in csv": ("t.csv", 'n,t\n1,"a\n2,c"\n', [[*"nt"], [1, '"a'], [2, 'c"']], {"quoting": False}),
+    "one column": ("t.csv", "name\nEk, Bo\nLund, Ada\n", [["name"], ["Ek, Bo"], ["Lund, Ada"]], {"header": True}),
+    "title": ("t.csv", "People\nname,city\nAda,Wien\n", [["name", "city"], ["Ada", "Wien"]], {"skip_rows": 1}),
+}
+
+
+# These have no other reading, or lose no character of a cell.
+REPORTED = {
     "open quote": ("t.tsv", 'n\tt\n1\tb\n2\t"a\n', [[*"nt"], [1, "b"], [2, '"a']], {"quoting": False}),
     "quoted word": ("t.csv", 'n,t\n1,"Hi" she said\n', [[*"nt"], [1, '"Hi" she said']], {"quoting": False}),
     "sentences": ("t.txt", 'A b, c\n\n"D, e\n', [["text"], ["A b, c"], [""], ['"D, e']], {"format": "text"}),
     "words": ("t.txt", "one\nNA\ntwo\n", [["text"], ["one"], ["NA"], ["two"]], {"format": "text"}),
-    "one column": ("t.csv", "name\nEk, Bo\nLund, Ada\n", [["name"], ["Ek, Bo"], ["Lund, Ada"]], {"header": True}),
-    "title": ("t.csv", "People\nname,city\nAda,Wien\n", [["name", "city"], ["Ada", "Wien"]], {"skip_rows": 1}),
     "empty rows at the end": ("t.csv", "a,b\n1,2\n,\n", [[*"ab"], [1, 2]], {"empty_rows": "drop"}),
     "mixed json": (
         "t.jsonl",
@@ -188,7 +192,20 @@ GUESSED = {
 
 
 @pytest.mark.parametrize(("name", "content", "read", "options"), GUESSED.values(), ids=GUESSED)
-def test_a_guess_gives_a_warning_unless_its_option_is_set(table, name, content, read, options):
+def test_a_guess_is_refused_unless_its_option_is_set(table, name, content, read, options):
+    with pytest.raises(NotATable, match=f"guess: set {next(iter(options))}.*Nothing was published"):
+        table(name, content)
+    assert rows(table(name, content, **options)) == read
+
+
+def test_a_guess_is_refused_behind_any_number_of_warnings(directory):
+    files = {f"a{n:03}.csv": "x,y\n1,2\n" if n % 2 else f"x,y,z{n}\n1,2,3\n" for n in range(60)}
+    with pytest.raises(NotATable, match=r"b\.csv: .*guess"):
+        directory(files | {"b.csv": "Title\nx,y\np,q\n"})
+
+
+@pytest.mark.parametrize(("name", "content", "read", "options"), REPORTED.values(), ids=REPORTED)
+def test_an_unusual_reading_gives_a_warning_unless_its_option_is_set(table, name, content, read, options):
     with pytest.warns(DataWarning, match=f"set {next(iter(options))}"):
         data = table(name, content)
     assert rows(data) == read
@@ -198,13 +215,13 @@ def test_a_guess_gives_a_warning_unless_its_option_is_set(table, name, content, 
 
 @pytest.mark.parametrize("content", ["name,,\nAnn,unknown,4\nBo,5,6\n", "text\nhello, world\nI have, 3\nwe have, 4\n"])
 def test_a_title_that_may_be_the_header_is_not_left_out_silently(table, content):
-    with pytest.warns(DataWarning, match="title"):
+    with pytest.raises(NotATable, match="title"):
         table("t.csv", content)
 
 
 @pytest.mark.parametrize("body", ['1\t"a\tp\n2\tb\tc"\n3\tx\ty\n', 'x\t"a\tp\ny\tb\nz\tc"\tq\n'])
-def test_stray_quotes_in_other_columns_or_around_short_rows_give_a_warning(table, body):
-    with pytest.warns(DataWarning, match="line 2.*set quoting"):
+def test_stray_quotes_in_other_columns_or_around_short_rows_are_refused(table, body):
+    with pytest.raises(NotATable, match=r"line 2.*set quoting"):
         table("t.tsv", "a\tb\tc\n" + body)
 
 
@@ -230,8 +247,8 @@ def test_a_pandas_range_index_in_parquet_gives_a_warning(table):
 
 def test_anomalies_deep_in_a_file_are_detected(table):
     head = "n\tt\n" + "1\tplain\n" * 50_000
-    with pytest.warns(DataWarning, match="line 50002"):
-        assert len(table("t.tsv", head + '2\t"a\n3\tb"\n')) == 50_002
+    with pytest.raises(NotATable, match="line 50002"):
+        table("t.tsv", head + '2\t"a\n3\tb"\n')
     with pytest.raises(NotATable, match="--encoding windows-1252"):
         table("t.tsv", head.encode() + b"2\t\xe9\n")
 
@@ -455,9 +472,11 @@ def test_output_of_the_csv_module_round_trips(table, monkeypatch):
         cells = [["x" + "".join(chance.choices('a ,;\t|"\n\rü', k=4)) for _ in range(width)] for _ in range(5)]
         expected = [[f"name_{letter}" for letter in "abcd"[:width]], *cells]
         csv.writer(text := io.StringIO(), delimiter=separator).writerows(expected)
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
-            assert rows(table("t.csv", text.getvalue())) == expected or caught, text.getvalue()
+        try:
+            found = rows(table("t.csv", text.getvalue()))
+        except NotATable as error:
+            found = expected if "which is a guess" in str(error) else error
+        assert found == expected, text.getvalue()
         assert rows(table("t.csv", text.getvalue(), separator=separator, quoting=True, header=True)) == expected
 
 

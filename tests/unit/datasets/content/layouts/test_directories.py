@@ -176,9 +176,9 @@ def test_a_large_manifest_falls_back_to_the_default_location(md, web, tmp_path, 
         (["train.csv", "holdout.csv"], "train.csv: .*merged"),
     ],
 )
-def test_overlapping_or_merged_splits_give_a_warning(directory, names, message):
+def test_overlapping_or_merged_splits_are_refused(directory, names, message):
     files = dict.fromkeys(names, "x\n1\n")
-    with pytest.warns(DataWarning, match=message):
+    with pytest.raises(NotATable, match=message):
         directory(files)
     assert len(directory(files, splits=False)) == len(names)
 
