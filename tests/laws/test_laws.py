@@ -111,7 +111,7 @@ def test_acknowledged_points_and_parameters_stay_readable(tmp_path, events):
 @example(offline=[(60, Job(offline=True, parent="", step=step, ranks=2)) for step in (0, 2)], connected=[], order=[])
 @example(
     offline=[(60, Job(offline=True, parent="", step=step)) for step in (0, 0, 2)], connected=[], order=[5, 4, 1, 0]
-).xfail(reason="the last attempt continues a child if only one has arrived", raises=AssertionError)
+)
 def test_the_order_and_the_number_of_syncs_change_no_curve_and_no_alias(tmp_path, offline, connected, order):
     """Each event comes with the seconds since the last of its list. ``order`` picks the spools that go first."""
 

@@ -15,9 +15,7 @@ from synod.metadata.model import (
     Execution,
 )
 from synod.metadata.runs.attempts.creation import find_parent
-from synod.metadata.runs.attempts.records import (
-    read_attempts,
-)
+from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts
 from synod.metadata.runs.lifecycle.experiments import read_former_names, read_named_experiment
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Header
 from synod.metadata.storage.keys import EdgeCode
@@ -132,26 +130,26 @@ class _KeyLookup:
         backend, revision = self._backend, self._revision
         items = await backend.db.read_prefix(backend.keys.external(external_id[:FAMILY_DIGITS]), revision)
         runs = await backend.reader.objects_at({int(item.value) for item in items}, revision)
-        return sorted(filter(None, runs), key=lambda run: -run.created)
+        return sorted(filter(None, runs), key=lambda run: (run.create_time_ms, run.created), reverse=True)
 
-    async def _has_attempt(self, run: AnyObject) -> bool:
-        """Return True if a run has this very attempt, or for a rank, one of its launch.
+    async def _find_attempts(self, run: AnyObject) -> list[StoredAttempt]:
+        """Return this very attempt if a run has it, or for a rank, those of its launch.
 
         Launches are the same if they have one name. Where the launcher's name need not be unique, equal restart counts
         are enough.
         """
-        launch = self._attempt.launch
+        launch, found = self._attempt.launch, []
         for stored in await read_attempts(self._backend, run.id, self._revision):
             same_restarts = launch.restarts and launch.restarts == stored.launch.restarts
             same_launch = launch.name == stored.launch.name or (same_restarts and not launch.unique)
             if stored.key == self._spool or (self._joining and same_launch):
-                return True
-        return False
+                found.append(stored)
+        return found
 
     async def _spares(self, run: AnyObject, name: str, experiment: int, contexts: list[int]) -> bool:
         """Return True if a run that has left the experiment must not be truncated, as it may be another job's."""
         step = self._attempt.step
-        if step is None or await self._has_attempt(run):
+        if step is None or await self._find_attempts(run):
             return False
         if step == 0 or not experiment:
             return step == 0
@@ -165,7 +163,10 @@ class _KeyLookup:
         backend, revision, step = self._backend, self._revision, self._attempt.step
         has_parent = self._begin.parent is not None
         starts_over = step == 0
-        if starts_over and self._replay:
+        is_spooled_owner = self._replay and not self._joining
+        if is_spooled_owner and has_parent:  # the child to continue may be one that has not arrived yet
+            runs = [run for run in runs if not parents[run.id]]
+        if starts_over and is_spooled_owner:
             runs, starts_over = [run for run in runs if await self._lacks_beginning(run)], False
         if not runs or (not self._joining and (starts_over or (has_parent and not parent))):
             return None
@@ -174,12 +175,18 @@ class _KeyLookup:
             keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
             keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
             runs = [run for run in runs if not parents[run.id] or keyed.isdisjoint([parent, *parents[run.id]])]
-        for run in runs if self._joining else ():
-            if await self._has_attempt(run):
-                return run
+        if self._joining and (joined := await self._choose_launch(runs)):
+            return joined
         if starts_over or not runs:
             return None
         return await self._choose_alike(parent, runs, parents)
+
+    async def _choose_launch(self, runs: list[AnyObject]) -> AnyObject | None:
+        """Return the newest run with an attempt of a rank's launch; for a spool, the one that is nearest in time."""
+        found = [(each.time_ms, run) for run in runs for each in await self._find_attempts(run)]
+        if self._replay:
+            found.sort(key=lambda pair: abs(pair[0] - self._attempt.time_ms))
+        return found[0][1] if found else None
 
     async def _choose_alike(
         self, parent: int, runs: list[AnyObject], parents: dict[int, list[int]]

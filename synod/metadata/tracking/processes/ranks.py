@@ -108,7 +108,7 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
     )
-    run = (await find_target(backend, header, joining=True)).run
+    run = (await find_target(backend, header, joining=True, replay=replay)).run
     if run is None:
         raise not_started
     if not isinstance(run, Execution):

@@ -199,6 +199,26 @@ def test_a_child_prefers_the_parent_that_looks_like_its_own(job):
     assert [losses(job, child.id) for child in children[:2]] == [[1, 3, 3], [2, 2]]
 
 
+def test_offline_children_of_parents_without_keys_stay_apart_with_their_ranks(job, monkeypatch, tmp_path):
+    for step in (0, 1):
+        monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(step)))
+        with job.start(name="sweep", key=None, offline=True) as parent:
+            child = log(job.start(name=f"from {step}", parent=parent, step=step, offline=True, rank=0), [step])
+            with monkeypatch.context() as patch:
+                patch.setenv("SYNOD_SPOOL", str(tmp_path / "ranks"))
+                log(job.start(parent=parent, step=step, offline=True, rank=1), [step], "own").finish()
+            child.finish(PREEMPTED)
+        for _ in range(10):
+            fluent.now_ms()  # the launches lie further apart than the ranks of one
+    for name in ("1", "0", "ranks"):
+        job.sync(tmp_path / name)  # by this test's clock, a child may precede its parent
+        assert not job.sync(tmp_path / name)
+    first, second = (job.md.find("synod.run", f"name = 'from {step}'")[0] for step in (0, 1))
+    assert [[point.value for point in job.md.metric(each, "own")] for each in (first, second)] == [[0], [1]]
+    with job.start(name="sweep", key=None) as parent:
+        assert job.start(parent=parent, step=2).id == second.id
+
+
 def test_a_run_without_a_parent_chooses_none_of_several_children(job):
     children = []
     for name in "ab":
