@@ -45,8 +45,8 @@ class Fork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     required: bool = True
     """A missing source is an error, as long as nothing has been trained."""
     fallback_key: str = ""
-    """If set, the attempt's own key names the source, and resumes it if possible. Only a source that is complete, or
-    stays live for `wait_s`, is forked, under this key."""
+    """If set, the attempt's own key names the source, and resumes it if possible. A source that is complete, or
+    stays live for `wait_s`, is forked under this key, and so is one that `offline_branches` spares."""
     wait_s: float = 0.0
     reopen: bool = False
     """The job may continue a complete source. An evaluation's `Attempt.reopen` is for the job's own run only."""
