@@ -1,13 +1,15 @@
 """A reconfiguration that succeeds leaves the cluster serving."""
 
+import asyncio
 from math import inf
+from random import Random
 
 import pytest
 
 from replica.rpc import RpcError
 
 from . import faults
-from .cluster import start_cluster
+from .cluster import eventually, start_cluster
 from .scripted import simulated
 
 pytestmark = pytest.mark.heavy
@@ -43,3 +45,19 @@ async def test_a_protocol_switch_does_not_count_on_a_member_whose_disk_hangs():
     await cluster.connect().put("key", "value")
     with faults.delay_syncs(cluster.followers[0].machine, inf), pytest.raises(RpcError, match="nothing was changed"):
         await cluster.leader.admin("SwitchProtocol", protocol="fpaxos", options={"q1": "1", "q2": "3"})
+
+
+@simulated
+async def test_a_member_that_missed_an_epoch_does_not_wait_for_a_sender_that_has_fallen_silent():
+    cluster = await start_cluster()
+    leader, (healthy, laggard) = cluster.leader, cluster.followers
+    throttled = faults.throttle([leader.machine], [laggard.machine], 20_000)
+    with faults.partition([laggard.machine], [healthy.machine]), throttled:
+        with faults.partition([laggard.machine], [leader.machine]):
+            await cluster.connect([leader]).put("key", Random(1).randbytes(500_000))
+            await leader.admin("SwitchProtocol", protocol="raft")
+            await eventually(lambda: healthy.engine.driver.epoch == 2, "the switch")
+        await asyncio.sleep(3)
+        assert laggard.engine.driver.epoch == 1
+        leader.process.pause()
+    await eventually(lambda: laggard.engine.driver.epoch == 2, "the catch-up from the healthy member", timeout_s=7)

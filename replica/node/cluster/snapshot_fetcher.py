@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Final
 
 from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotWish
@@ -16,13 +17,34 @@ from replica.node.persistence.snapshots import Snapshotter
 from replica.peering.snapshots import Fetch, FetchTracker, InstallAction
 from replica.storage.errors import CorruptSnapshot, StorageError, StorageFull, WrongCluster
 from replica.storage.snapshots.transfer import SnapshotReceiver
-from replica.transport import SnapshotError, SnapshotRefused
+from replica.transport import SnapshotError, SnapshotInterrupted, SnapshotRefused
 
 from .epochs import EpochSwitcher
 from .links import PeerLinks
 
 CATCH_UP_PAUSE_S: Final = 0.3
 """How long a replica that learns of a later epoch waits for the seal before it fetches a snapshot."""
+
+SILENCE_MIN_S: Final = 2.0
+"""How long a sender may be silent while another peer could send. This doubles with each transfer that is given up, so
+that senders which are merely slow to begin do not displace each other for ever.
+"""
+
+
+class _Transfer:
+    """A snapshot that is arriving from ``peer``. It ends early when ``deadline`` is rescheduled."""
+
+    def __init__(self, peer: ReplicaId, receiver: SnapshotReceiver, deadline: asyncio.Timeout) -> None:
+        self.peer, self.deadline, self._receiver = peer, deadline, receiver
+        self._began_at = self._grew_at = time.monotonic()
+        self._bytes = 0
+
+    def is_silent(self, silence_min_s: float) -> bool:
+        """Return True if nothing has arrived for that long, and for longer than it would take to begin again."""
+        now = time.monotonic()
+        if self._receiver.received_bytes > self._bytes:
+            self._bytes, self._grew_at = self._receiver.received_bytes, now
+        return now - self._grew_at > max(silence_min_s, self._grew_at - self._began_at)
 
 
 class SnapshotFetcher:
@@ -38,16 +60,43 @@ class SnapshotFetcher:
         self._epochs = epochs
         self._fetches = FetchTracker(engine.config.replica)
         self._problems: dict[ReplicaId, str] = {}
+        self._transfer: _Transfer | None = None
+        self._silence_min_s = SILENCE_MIN_S
 
     def on_request(self, request: SnapshotWish) -> None:
         """Fetch the snapshot that the protocol requests, unless a fetch is running."""
+        self._give_way_to(request.peer)
         if (fetch := self._fetches.on_request(self._engine.driver, request)) is not None:
             self._engine.spawn(self._execute(fetch))
 
     def later_epoch_seen(self, peer: ReplicaId, epoch: int) -> None:
         """Catch up with ``peer``, which is in a later epoch."""
+        if epoch > self._engine.driver.epoch:
+            self._give_way_to(peer)
         if (fetch := self._fetches.on_epoch_seen(self._engine.driver, peer, epoch)) is not None:
             self._engine.spawn(self._execute(fetch))
+
+    def _give_way_to(self, peer: ReplicaId) -> None:
+        """End a transfer from a silent sender, now that ``peer`` could send. A quorum may need this replica."""
+        transfer = self._transfer
+        if transfer is not None and transfer.peer != peer and transfer.is_silent(self._silence_min_s):
+            self._transfer, self._silence_min_s = None, 2 * self._silence_min_s
+            transfer.deadline.reschedule(0)
+
+    async def _receive(self, peer: ReplicaId, frontier: Frontier, epoch: int, receiver: SnapshotReceiver) -> int:
+        """Return the size of the snapshot, once it has arrived."""
+        try:
+            async with asyncio.timeout(None) as deadline:
+                self._transfer = _Transfer(peer, receiver, deadline)
+                size = await self._links.transport.fetch_snapshot(peer, frontier=frontier, epoch=epoch, sink=receiver)
+        except TimeoutError:
+            if not deadline.expired():
+                raise
+            raise SnapshotInterrupted(peer, "it fell silent, and another peer can send one") from None
+        finally:
+            self._transfer = None
+        self._silence_min_s = SILENCE_MIN_S
+        return size
 
     async def _execute(self, fetch: Fetch) -> None:
         needed = fetch.requested or not await self._reaches_by_itself(fetch.epoch)
@@ -68,7 +117,7 @@ class SnapshotFetcher:
         storage = self._disk.storage
         receiver = SnapshotReceiver(storage.snapshots)
         try:
-            size = await self._links.transport.fetch_snapshot(peer, frontier=frontier, epoch=epoch, sink=receiver)
+            size = await self._receive(peer, frontier, epoch, receiver)
             manifest = await asyncio.to_thread(receiver.finish, total_bytes=size)
         except (SnapshotError, CorruptSnapshot, StorageFull, WrongCluster, OSError) as error:
             # Retries are normal while joining or while the peer is busy, so warn once per problem.
