@@ -17,25 +17,7 @@ from bench.micro.everyday.report import HEADER, Row
 from bench.report.formatting import ratio_text
 from bench.results import Estimate, ratio
 
-_SAME_RUNS: Final = "\n\nVerdict: both systems returned the same runs, in the same order."
 _NOTHING_LOST: Final = "\n\nVerdict: no acknowledged write was lost, and the consistency checker found no fault."
-_TIMES: Final = ("median_ms", "first_ms", "server_cpu_ms", "client_cpu_ms")
-_TIMES_HEADER: Final = ("first time, ms", "server CPU ms", "client CPU ms")
-
-
-def speedups(saved: Saved) -> dict[str, float]:
-    """Return MLflow's median time over Synod's, by call."""
-    cases = saved.output["cases"]
-    return {case: sides["MLflow"]["median_ms"] / sides["Synod"]["median_ms"] for case, sides in cases.items()}
-
-
-def _calls(saved: Saved, cases: Sequence[str]) -> str:
-    rows = []
-    for case in cases:
-        sides = saved.output["cases"][case]
-        times = [numbers(sides["Synod"][name], sides["MLflow"][name]) for name in _TIMES]
-        rows.append((case, f"{speedups(saved)[case]:.1f}×", *times))
-    return table(("call", "speed-up", "Synod, MLflow: median ms", *_TIMES_HEADER), rows)
 
 
 def organisation(saved: Saved) -> str:
@@ -61,27 +43,17 @@ def organisation(saved: Saved) -> str:
     return table(("", "Synod", "MLflow"), rows) + verdict
 
 
-def mlflow(saved: Saved) -> str:
-    """Tabulate MLflow's client on both servers."""
-    return _calls(saved, list(saved.output["cases"])) + _SAME_RUNS
-
-
-def searches(saved: Saved) -> str:
-    """Tabulate only the searches of MLflow's client."""
-    return _calls(saved, [case for case in saved.output["cases"] if not case.startswith("log_")]) + _SAME_RUNS
-
-
 def traces(saved: Saved) -> str:
     """Tabulate logging and searching traces on both servers."""
-    return _calls(saved, list(saved.output["cases"])) + "\n\nVerdict: both systems returned the same traces."
-
-
-def run_table(saved: Saved) -> str:
-    """Tabulate the ways to get all runs as a frame."""
-    sides = saved.output["sides"]
-    own_ms = sides["synod.runs"]["median_ms"]
-    rows = [(side, f"{times['median_ms'] / own_ms:.1f}×", *map(times.get, _TIMES)) for side, times in sides.items()]
-    return table(("client", "relative time", "median ms", *_TIMES_HEADER), rows) + _SAME_RUNS
+    rows = []
+    for case, sides in saved.output["cases"].items():
+        own, other = sides["Synod"], sides["MLflow"]
+        times = [
+            numbers(own[name], other[name]) for name in ("median_ms", "first_ms", "server_cpu_ms", "client_cpu_ms")
+        ]
+        rows.append((case, f"{other['median_ms'] / own['median_ms']:.1f}×", *times))
+    header = ("call", "speed-up", "Synod, MLflow: median ms", "first time, ms", "server CPU ms", "client CPU ms")
+    return table(header, rows) + "\n\nVerdict: both systems returned the same traces."
 
 
 def sql(saved: Saved) -> str:
@@ -119,13 +91,6 @@ def lineage(saved: Saved) -> str:
         "found no fault."
     )
     return table(("query", "p50 ms", "max ms", "objects returned"), rows) + notes.format_map(output)
-
-
-def point_rate(saved: Saved) -> str:
-    """Tabulate how fast points are written and read."""
-    labels = {"as_a_training": "a training loop", "in_batches": "batches"}
-    rows = [(label, saved.output[name]["per_s"], saved.output[name]["read_per_s"]) for name, label in labels.items()]
-    return table(("points/s", "written", "read back"), rows) + _NOTHING_LOST
 
 
 def point_size(saved: Saved) -> str:
@@ -209,13 +174,6 @@ def fanout(saved: Saved) -> str:
     ]
     elections = f"\n\nElections, including that after the kill: {own} on Synod, and {other} on etcd."
     return table(("CPU seconds of all servers: median (range)", "Synod", "etcd"), rows) + elections
-
-
-def idle(saved: Saved) -> str:
-    """Tabulate the cost of idle clusters."""
-    memory = saved.output["memory_mb"]
-    rows = [(side, 100 * cores, memory[side]["rss"]) for side, cores in saved.output["cores"].items()]
-    return table(("three members", "CPU time, % of one core", "resident memory, MB"), rows)
 
 
 def everyday(saved: Saved) -> str:

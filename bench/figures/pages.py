@@ -30,8 +30,6 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "own-client": etcd_tables.own_client,
     "leaderless": suite_tables.leaderless,
     "organisation": micro_tables.organisation,
-    "mlflow": micro_tables.mlflow,
-    "run-table": micro_tables.run_table,
     "traces": micro_tables.traces,
     "sql": micro_tables.sql,
     "variants": suite_tables.variants,
@@ -43,8 +41,6 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "migration": suite_tables.migration,
     "keys": micro_tables.keys,
     "lineage": micro_tables.lineage,
-    "many-runs": micro_tables.searches,
-    "point-rate": micro_tables.point_rate,
     "point-size": micro_tables.point_size,
     "long-curves": micro_tables.long_curves,
     "pauses": micro_tables.pauses,
@@ -54,7 +50,6 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "authorization": micro_tables.authorization,
     "watches": micro_tables.watches,
     "fanout": micro_tables.fanout,
-    "idle": micro_tables.idle,
     "everyday": micro_tables.everyday,
 }
 """The tables, which are followed by their commands. One is published if a page has a region of its name."""
@@ -79,7 +74,7 @@ SOURCES: Final = {
     "failover": ("faults",),
     "shapers": ("netem", "relay"),
     "summary": ("etcd", "transactions", "batched"),
-    "overview": ("pauses", "idle", "organisation", "mlflow"),
+    "overview": ("pauses", "organisation", "everyday"),
 }
 """The measurements that a region shows, unless it is only the one of the same name."""
 

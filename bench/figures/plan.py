@@ -49,11 +49,6 @@ def _suite(suite: str, *experiments: str) -> str:
     return f"synod bench suite {suite}{only} --no-ceilings --no-report --into DIR"
 
 
-def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50") -> Measurement:
-    command = f"{_METADATA} {arguments} --mlflow PYTHON --json"
-    return Measurement(name, estimate_s, command, f"{trial} --repetitions 1", ("MLflow", "PostgreSQL"))
-
-
 def _advice(workload: str, topology: str, *protocols: str, users: int = 3, seconds: int = 10) -> Measurement:
     """In ``seconds``, the farthest user must get through the whole mix: 20 calls of `team`, or 50 of `serving`."""
     command = (
@@ -73,7 +68,6 @@ PLAN: Final = (
         "--runs 20 --first 10 --seconds 2 --interval 2",
         ("MLflow", "PostgreSQL"),
     ),
-    _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement("etcd", 1450, _suite("gateway", "page", "count", "get", "cas", "put") + _PAIRS, _ONCE, ("etcd", "Go")),
     Measurement("transactions", 320, _suite("gateway", "batch") + _BATCH_PAIRS, _ONCE, ("etcd", "Go")),
     Measurement("batched", 600, _suite("bench/figures/batched.toml"), _ONCE, ("etcd", "Go")),
@@ -92,7 +86,6 @@ PLAN: Final = (
         "--repetitions 1 --clients 6 --watches 50 --puts 50 --leases 20 --waiters 4 --seconds 1",
         ("etcd", "Go"),
     ),
-    Measurement("idle", 50, "python scripts/idle_cost.py --seconds 30 --json", "--seconds 1", ("etcd",)),
     Measurement("own-client", 400, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",), ("histograms",)),
     Measurement(
         "faults",
@@ -120,8 +113,13 @@ PLAN: Final = (
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega", users=12, seconds=20),
-    _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
-    _mlflow("traces", 50, "traces --traces 2000 --repetitions 5", "--traces 100"),
+    Measurement(
+        "traces",
+        50,
+        f"{_METADATA} traces --traces 2000 --repetitions 5 --mlflow PYTHON --json",
+        "--traces 100 --repetitions 1",
+        ("MLflow", "PostgreSQL"),
+    ),
     Measurement("tls", 130, f"{_MICRO}micro_tls --tokens --seconds 1 --repetitions 24 --json", _ONCE),
     Measurement("authorization", 35, f"{_MICRO}micro_auth --json", "--pairs 8"),
     Measurement(
@@ -144,7 +142,6 @@ PLAN: Final = (
         _ONCE,
         ("PostgreSQL",),
     ),
-    Measurement("point-rate", 25, f"{_METADATA} append --seconds 3 --json", "--seconds 0.2"),
     Measurement(
         "point-size", 55, f"{_METADATA} slow --replicas 1 --steps 3000 --calls native log-batch --json", "--steps 20"
     ),
@@ -154,7 +151,6 @@ PLAN: Final = (
     ),
     Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2", details=("histograms",)),
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
-    _mlflow("many-runs", 230, "mlflow --runs 50000 --repetitions 3"),
     Measurement(
         "everyday", 1800, f"{_MICRO}everyday --mlflow PYTHON --json", "--scale 0.001", ("etcd", "MLflow", "PostgreSQL")
     ),

@@ -9,10 +9,13 @@ from __future__ import annotations
 from statistics import median
 from typing import Final
 
+import msgspec
+
 from bench.figures import etcd_tables
 from bench.figures.markdown import caveats, numbers, table
 from bench.figures.saved import Saved
 from bench.figures.suite_tables import ranked_cells, throughput_ratio
+from bench.micro.everyday.report import SYNOD, Row
 from bench.report.significance import LOST_WAIT, MEAN_LATENCY, SURVIVING_WAIT
 
 _ANSWERS: Final = {
@@ -81,21 +84,28 @@ def beside_etcd(etcd: Saved, transactions: Saved, batched: Saved) -> str:
     return table(("load", "throughput relative to etcd (95 % interval)", "Synod is"), rows)
 
 
-def overview(pauses: Saved, idle: Saved, organisation: Saved, mlflow: Saved) -> str:
+def overview(pauses: Saved, organisation: Saved, everyday: Saved) -> str:
     """Tabulate the main figures other than throughputs beside etcd's."""
 
     def pause_ms(event: str) -> list[float]:
         return [median(pauses.output[event][f"{system}, etcd API"]) for system in ("multipaxos", "etcd")]
 
-    stores, servers, search = ("Synod", "etcd"), ("Synod", "MLflow"), mlflow.output["cases"]["newest 100"]
+    tasks = {row.name: row for row in msgspec.convert(everyday.output["rows"], list[Row])}
+    runs = tasks["library-runs"].sizes[-1]
+
+    def task(name: str, quantity: str) -> tuple[str | float, ...]:
+        row = tasks[name]
+        return row.peer, *(getattr(row.costs[system][-1], quantity) for system in (SYNOD, row.peer))
+
     rows: list[tuple[str | float, ...]] = [
         ("pause when the leader is killed, ms", "etcd", *pause_ms("leader killed")),
         ("pause when the leader falls silent, ms", "etcd", *pause_ms("leader silent")),
         ("pause when a member is added, ms", "etcd", *pause_ms("member added")),
-        ("an idle cluster's memory, MB", "etcd", *(idle.output["memory_mb"][side]["rss"] for side in stores)),
+        ("an idle cluster's memory, MB", *task("cli-idle", "peak_mb")),
+        ("a get on the command line, CPU s", *task("cli-get", "cpu_s")),
         ("live trainings sustained (one run)", "MLflow", *_sustained(organisation)),
-        ("a repeated search of 10,000 runs, ms", "MLflow", *(search[side]["median_ms"] for side in servers)),
-        ("the first search, without a warm-up, ms", "MLflow", *(search[side]["first_ms"] for side in servers)),
+        (f"the first sorted search of {runs:,} runs, CPU s", *task("mlflow-first-search", "cpu_s")),
+        (f"reading {runs:,} runs into a frame, CPU s", *task("library-runs", "cpu_s")),
     ]
     return table(("figure", "compared with", "Synod", "the other"), rows)
 

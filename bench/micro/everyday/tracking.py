@@ -18,7 +18,7 @@ from bench.micro.everyday.programs import library, mlflow_client, s3_root, study
 from bench.micro.everyday.report import SYNOD
 from bench.micro.everyday.site import Facts, Site
 from bench.micro.everyday.task import Call, Command, Group, Task, on_both
-from bench.micro.micro_metadata.console_search import console_server
+from bench.micro.micro_metadata.console_server import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_server
 from bench.micro.micro_metadata.paced_calls import call_api, request

@@ -8,15 +8,11 @@ import sys
 from types import ModuleType
 
 from bench.micro.micro_metadata import (
-    append,
     compare,
-    console_search,
     files,
     lookups,
     many_points,
-    mlflow_api,
     organisation,
-    run_table,
     scale,
     slow_points,
     traces,
@@ -27,15 +23,11 @@ from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 COMMANDS: dict[str, ModuleType] = {
     "scale": scale,
     "compare": compare,
-    "append": append,
     "slow": slow_points,
     "many": many_points,
-    "pages": console_search,
-    "mlflow": mlflow_api,
     "organisation": organisation,
     "traces": traces,
     "lookups": lookups,
-    "runs": run_table,
     "files": files,
     "upkeep": upkeep,
 }

@@ -24,7 +24,7 @@ import psutil
 
 from bench.micro.harness import process_family
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from bench.micro.micro_metadata.console_search import console_server
+from bench.micro.micro_metadata.console_server import console_server
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from replica.client import connect
 from replica.client.artifact_roots import RootRecord, write_root

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, Final
 
 from bench.micro.micro_metadata import traces
-from bench.micro.micro_metadata.mlflow_api import timing_table
 from bench.micro.micro_metadata.paced_calls import call_api
+from bench.micro.micro_metadata.rounds import timing_table
 
 START_MS: Final = 1_700_000_000_000
 

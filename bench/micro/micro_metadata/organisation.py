@@ -22,9 +22,9 @@ from typing import Any, Final
 import msgspec
 
 from bench.micro.harness import peak_bytes
-from bench.micro.micro_metadata.mlflow_api import cpu_times
 from bench.micro.micro_metadata.organisation_load import PROCESSES, SEARCHES, Load, Period, Schedule
 from bench.micro.micro_metadata.organisation_sites import System, mlflow_system, synod_system
+from bench.micro.micro_metadata.rounds import cpu_times
 from bench.micro.micro_metadata.scale import log
 
 SEARCH_LIMIT_S: Final = 1.0

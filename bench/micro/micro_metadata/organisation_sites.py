@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.micro.harness import process_family, running_cluster
-from bench.micro.micro_metadata.console_search import console_server
+from bench.micro.micro_metadata.console_server import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from bench.micro.micro_metadata.organisation_load import PROJECTS, SMALL_RUNS, Site

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from bench.micro.micro_metadata.console_search import WRITERS
 from bench.micro.micro_metadata.scale import log
 from replica.client import connect_async
 from synod.metadata import AsyncMetadata
@@ -26,6 +25,7 @@ from synod.metadata.storage.transaction import TransactionBuilder
 
 START_MS: Final = 1_700_000_000_000
 
+WRITERS: Final = 64
 SMALL_RUNS_IN_TRANSACTION: Final = 9
 
 WIDE_PARAMS: Final = 200

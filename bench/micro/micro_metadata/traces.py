@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from bench.micro.harness import process_family
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from bench.micro.micro_metadata.console_search import console_server
+from bench.micro.micro_metadata.console_server import console_server
 from bench.micro.micro_metadata.databases import postgresql, servers
-from bench.micro.micro_metadata.mlflow_api import run_rounds, timing_table
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
+from bench.micro.micro_metadata.rounds import run_rounds, timing_table
 from deploy import Cluster
 
 _SUMMARIES: Final = {"max_results": 100, "include_spans": False}
@@ -67,9 +67,7 @@ def compare_servers(
         for url, _ in sides.values():
             fill(url)
         calls = {"export 100 by OTLP": ("export", 1, {"stored": options.traces}), **cases}
-        timings, same = run_rounds(
-            options, sides, directory, cases=calls, program="traces_client.py", warmed_up=partial(_analyze, database)
-        )
+        timings, same = run_rounds(options, sides, directory, cases=calls, warmed_up=partial(_analyze, database))
     return {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}, same
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.micro.harness import running_cluster
-from bench.micro.micro_metadata.console_search import console_server
+from bench.micro.micro_metadata.console_server import console_server
 from bench.micro.micro_metadata.copied_runs import PREFIX, create_filled_cluster
 from bench.micro.micro_metadata.paced_calls import call_api
 from bench.micro.micro_metadata.scale import log

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bench.micro.micro_metadata import append, compare, many_points, organisation, organisation_load
+from bench.micro.micro_metadata import compare, many_points, organisation, organisation_load
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 
 
@@ -60,15 +60,6 @@ def test_an_unavailable_system_is_skipped_with_a_message(monkeypatch, capsys):
     assert figures["skipped"] == {"postgresql": "there is no initdb"}
     assert "skipped: there is no initdb" in table
     assert "skipped postgresql" in capsys.readouterr().err
-
-
-@pytest.mark.heavy
-def test_appended_points_are_read_back():
-    figures, table, good = run_benchmark(append, ["--seconds", "0.5"])
-    assert good, figures
-    assert figures["as_a_training"]["points"] > 0
-    assert figures["in_batches"]["points"] > 0
-    assert "| lost |" in table
 
 
 @pytest.mark.heavy
