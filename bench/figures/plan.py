@@ -152,6 +152,10 @@ PLAN: Final = (
     Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2", details=("histograms",)),
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     Measurement(
-        "everyday", 1800, f"{_MICRO}everyday --mlflow PYTHON --json", "--scale 0.001", ("etcd", "MLflow", "PostgreSQL")
+        "everyday",
+        1800,
+        f"{_MICRO}everyday --seed 37 --scale 1.05 --mlflow PYTHON --json",
+        "--scale 0.001",
+        ("etcd", "MLflow", "PostgreSQL"),
     ),
 )

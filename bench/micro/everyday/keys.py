@@ -180,13 +180,17 @@ KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
          Call(store.get_each), Call(etcd_api.get_each), expected="pairs"),
     Task("grpc-compare-and-swap", "create {} keys if they are absent", 2000, partial(new_keys, "create/"),
          **on_both(Call(etcd_api.create_each)), read=read_keys, expected="pairs"),
-    Task("library-put-many", "put {} keys in bulk", 100_000, partial(new_keys, "bulk/"),
-         Call(store.put_many), Call(etcd_api.put_many), read=read_keys, expected="pairs"),
     Task("library-watch", "catch up with {} changes", 50_000, partial(stored_keys, "watch/"),
          Call(store.watch), Call(etcd_api.watch), expected="pairs"),
     Task("library-lock", "take a lock {} times", 500, nothing,
          Call(store.lock_repeatedly)),
     Task("etcdctl-delete", "delete a prefix of {} keys", 50_000, partial(stored_keys, "delete/"),
          **on_both(ETCDCTL_DELETE)),
+])
+
+# On servers of its own, or it would pay for merging the layers of all keys that the tasks above have stored.
+BULK: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
+    Task("library-put-many", "put {} keys in bulk", 100_000, partial(new_keys, "bulk/"),
+         Call(store.put_many), Call(etcd_api.put_many), read=read_keys, expected="pairs"),
 ])
 # fmt: on
