@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from click.core import ParameterSource
 
 from replica.text.output import json_text, printable
 from synod.cli.arguments import NumberRange
@@ -110,8 +109,6 @@ def repair(
             reformat=reformat,
             dry_run=dry_run,
         )
-        if not as_json and click.get_current_context().get_parameter_source("limit") is ParameterSource.DEFAULT:
-            limit = len(corrections)
     if as_json:
         cells = [each._asdict() | {"row": each.row + 1} for each in corrections[:limit]]
         click.echo(json_text({"name": made and made.name, "corrected_cells": len(corrections), "cells": cells}))

@@ -257,6 +257,13 @@ def test_a_suggestion_that_may_have_been_edited_is_not_restored_silently(cli):
     assert cli.latest() == PEOPLE
 
 
+def test_a_repair_prints_only_as_many_cells_as_its_default_limit(cli):
+    cli.publish(PEOPLE)
+    write("labels.csv", [["row", "column", "wrong", "right"], *([n, "town", "yes", "Troy"] for n in range(1, 31))])
+    said = cli("repair people@1.0.0 --labels labels.csv --dry-run")
+    assert (said.count("Troy"), "30 cells to correct" in said) == (20, True)
+
+
 def test_without_a_companion_a_rewritten_suggestion_is_left_out(cli):
     cli.publish(with_cell(PEOPLE, 40, 3, "0213x"))
     write("findings.csv", [["row", "column", "value", "suggestion"], [41, "zip", "0213x", "2134"]])
