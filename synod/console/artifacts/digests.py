@@ -45,10 +45,11 @@ class DigestCache:
         self._readers: WeakValueDictionary[tuple[str, str], threading.Lock] = WeakValueDictionary()
         """The lock of each file that is being asked for, so that only one thread reads it."""
 
-    def digest_of(self, source: Source) -> str:
-        """Return a file's digest. Blocks, and raises `ContentError`."""
+    def has_digest(self, source: Source, expected: str) -> bool:
+        """Return True if a file has that digest. Blocks, and raises `ContentError`."""
         info = stat(source)
-        key = source.uri, repr([info.get(field) for field in _CHANGE_FIELDS])
+        # Where times have whole seconds, only the expected digest tells a replacement of the same size.
+        key = source.uri, repr([expected, *map(info.get, _CHANGE_FIELDS)])
         with self._lock:
             reader = self._readers.setdefault(key, threading.Lock())
         with reader:
@@ -58,4 +59,4 @@ class DigestCache:
                 digest = hash_file(source)
                 with self._lock:
                     self._digests[key] = digest
-        return digest
+        return digest == expected

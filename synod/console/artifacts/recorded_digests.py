@@ -33,7 +33,7 @@ class RecordedDigests:
     async def is_damaged(self, backend: Backend, path: str, revision: int) -> bool:
         """Return True if a file differs from its recorded digest. Raises as `ArtifactRoot`."""
         recorded = await self._read(backend, path, revision)
-        if not recorded.startswith("sha256:") or await run_verification(self._root.digest_of, path) == recorded:
+        if not recorded.startswith("sha256:") or await run_verification(self._root.has_digest, path, recorded):
             return False
         # An upload clears the digest before it replaces the file.
         return await self._read(backend, path, await backend.db.revision()) == recorded

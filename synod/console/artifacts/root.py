@@ -135,11 +135,11 @@ class ArtifactRoot:
         entry = self.stat(path)  # this also refuses a link that leaves the root
         if entry is None or entry.size != file.size:
             return False
-        return self.digest_of(path) == file.digest
+        return self.has_digest(path, file.digest)
 
-    def digest_of(self, path: str) -> str:
-        """Return the digest of a file that `stat` has found. It is read only if it has changed, or after an hour."""
-        return self._digests.digest_of(Source(self.uri).child(self._check(path)))
+    def has_digest(self, path: str, digest: str) -> bool:
+        """Verify a file that `stat` has found. It is read only if it has changed, or after an hour."""
+        return self._digests.has_digest(Source(self.uri).child(self._check(path)), digest)
 
     def check(self) -> None:
         """Raise an error unless the storage answers and has the root's bucket. A directory is created on demand."""

@@ -397,6 +397,14 @@ async def test_a_damaged_file_of_a_run_is_not_served(site, tmp_path, monkeypatch
         await site.file("GET", uri)
 
 
+async def test_a_replacement_within_the_resolution_of_file_times_is_not_taken_for_damage(site, monkeypatch):
+    stat, run = digests.stat, await site.new_run()
+    monkeypatch.setattr(digests, "stat", lambda source: stat(source) | {"mtime": 0})
+    for content in (b"epoch 1", b"epoch 2"):
+        await site.put(run, "status", content)
+        assert await site.file("GET", await site.uri(run, "status")) == content
+
+
 async def test_a_version_without_files_is_not_an_empty_download(site):
     version = await site.register(await site.new_run(), "mistyped")
     with pytest.raises(Refused, match="there is nothing at"):
