@@ -124,7 +124,7 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
             if is_own or header.key == claims.get(claim_key(stored.key)):
                 return stored
         candidates = attempts if replay else _joinable(attempt, run, attempts)
-        if not replay and await _may_be_earlier_launch(backend, attempt, run.id):
+        if not replay and await _may_be_earlier_launch(backend, attempt, run.id, txn.revision):
             candidates = []
         unclaimed = [stored for stored in candidates if claim_key(stored.key) not in claims]
         chosen = _choose(attempt, unclaimed, replay=replay)
@@ -148,11 +148,12 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
 
 
-async def _may_be_earlier_launch(backend: Backend, attempt: Attempt, run: int) -> bool:
+async def _may_be_earlier_launch(backend: Backend, attempt: Attempt, run: int, revision: int) -> bool:
     """Return True if launches look alike, and the run's lease was last renewed before this process started."""
     if attempt.launch.unique or not attempt.launch.distributed:
         return False
-    marker = await backend.db.get_key(backend.keys.run_markers(run)[1])
+    # Read with the attempts, because a later lease may be that of the next rank 0.
+    marker = await backend.db.get_key(backend.keys.run_markers(run)[1], revision)
     if marker is None or not marker.lease:
         return False
     try:

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count, permutations
@@ -12,6 +13,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import synod
+from replica.client import AsyncStore
 from synod.cli.md import space
 from synod.cli.md.tracking import sync
 from synod.metadata import InvalidValue, NotFound, RunLost, WrongState
@@ -703,6 +705,35 @@ def test_a_rank_does_not_join_a_rank_0_that_was_silent_since_its_own_start(job, 
         patch.delenv("RANK")
         log(job.start(step=0), [1]).flush()
     log(rank, [2], "own").flush()
+    assert job.values("own") == [2]
+
+
+def test_the_lease_of_the_next_rank_0_does_not_vouch_for_the_silent_one(job, monkeypatch):
+    async def read_before_the_restart(*arguments):
+        stored = await read_attempts(*arguments)
+        if next(reads) == 2:  # the first try may be stale, so its commit compares all its reads
+            reached.set()
+            await asyncio.to_thread(restarted.wait)
+        return stored
+
+    async def describe(store, lease):
+        described = await describe_lease(store, lease)
+        return replace(described, ttl_ms=10**15, remaining_ms=0) if lease == silent else described
+
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    (first := log(job.start(step=0), [0])).flush()
+    silent, reached, restarted = first._started._owner.heartbeat.lease, threading.Event(), threading.Event()
+    read_attempts, describe_lease, reads = ranks.read_attempts, AsyncStore.describe_lease, count(1)
+    monkeypatch.setattr(ranks, "read_attempts", read_before_the_restart)
+    monkeypatch.setattr(AsyncStore, "describe_lease", describe)
+    with ThreadPoolExecutor() as pool:
+        rank = pool.submit(job.start, step=0, rank=1)
+        assert reached.wait(TIMEOUT_S)
+        try:
+            log(job.start(step=0), [1]).flush()
+        finally:
+            restarted.set()
+    log(rank.result(), [2], "own").flush()
     assert job.values("own") == [2]
 
 
