@@ -54,7 +54,7 @@ class Model:
         tokenizes: ``extract`` builds its input with `Tokenizer.inputs`, and is called in batches of `BATCH_TOKENS`.
         weights: returns a digest of the current weights, which is part of the cache key, so training invalidates it.
         selection: the layers and axes that ``extract`` returns. It is part of the cache key, whatever the version.
-        features: the names of the input columns, if known. A data frame with others gives a warning.
+        features: the names of the input columns, if known. A data frame with others is refused.
         takes_frames: ``extract`` and ``ablate`` receive the rows of a data frame as a frame, not as an array.
     """
 

@@ -105,7 +105,8 @@ def _skip_titles(rows: Sequence[Row], start: int, warn: Warn) -> int:
         kind and classify_cell(cell) == kind and not _YEAR.fullmatch(cell)
         for cell, _, kind in _profile_columns(first, body)
     )
-    if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups):
+    comments = all(rows[index][0].startswith("# ") for index in indexes[:count])
+    if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups or comments):
         advice = "set skip_rows (--skip-rows) to confirm, or header (--header)"
         warn(describe_guess(f"the first {count} row(s) were taken for a title", advice))
     return indexes[count]

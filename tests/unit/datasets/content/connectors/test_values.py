@@ -116,6 +116,7 @@ RIGHT = {
     "years": ("t.csv", "land,2019,2020\nA,1,2\n", [["land", "2019", "2020"], ["A", 1, 2]]),
     "numbered frame": ("t.csv", ",0,1\n0,5,7\n", [["column 1", "0", "1"], [0, 5, 7]]),
     "only text": ("t.csv", "col1,col2\nval1,val2\n", [["col1", "col2"], ["val1", "val2"]]),
+    "a comment above text": ("t.csv", "# export\nname,city\nAda,Wien\n", [["name", "city"], ["Ada", "Wien"]]),
     "only a header": ("t.csv", "a,b\n", [["a", "b"]]),
     "inches": ("t.csv", 'a,b\n1,5" disk\n2,3" disk\n', [["a", "b"], [1, '5" disk'], [2, '3" disk']]),
     "lines in a cell": ("t.csv", 'a,b\n1,"x\r\ny, z"\n2,"p,q"\n', [["a", "b"], [1, "x\r\ny, z"], [2, "p,q"]]),
