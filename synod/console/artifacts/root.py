@@ -92,6 +92,7 @@ class ArtifactRoot:
         """Whether stores under other key prefixes use the root too."""
         self.uri = absolute_uri(location, directory=True)
         local = local_path(self.uri)
+        self.is_local = local is not None
         self._backend = _RemoteFiles(self.uri) if local is None else _LocalFiles(str(local))
         self._digests = DigestCache()
         self.s3: S3Transfers | None = None

@@ -7,6 +7,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
+from posixpath import dirname
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -166,12 +167,15 @@ class Upload:
         """The path, if it looks like that of a run's file."""
         self._recent = {} if recent is None else recent
         last = self._recent.pop(file.name, None) if file else None
+        self._follows_sibling = False
+        """Whether a new file has just been stored in the same directory."""
         known = last.reads if last and last.path != path else None  # they show their own file as locked
         prefetch = [self._backend.keys.external(file.name), *file_keys(self._backend, file)] if file else []
         if file and last and known and (run := known.keys.get(prefetch[0])):
             run_key, record_key = run_keys(self._backend, int(run.value), file.inner, f"/{path}")
             prefetch += run_key, record_key
             if last.was_new:
+                self._follows_sibling = dirname(last.path) == dirname(path)
                 known = known.assuming_absent((self._backend.keys.registration(file), record_key))
         self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
@@ -245,7 +249,10 @@ class Upload:
         elif owner is not None and name:
             stored = await paths.stored_path(owner, stored)
         await paths.scope.require(stored, write=True)
-        await asyncio.to_thread(self._root.check_new_file, stored)
+        if self._follows_sibling and self._root.is_local:  # the kernel has the directory cached, so this does not block
+            self._root.check_new_file(stored)
+        else:
+            await asyncio.to_thread(self._root.check_new_file, stored)
         self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if name else {}
         self._copies.pop(stored, None)
         return UploadTarget(self._root.uri_of(stored), run, name, tuple(self._copies.values()))

@@ -212,8 +212,7 @@ class Feed:
         return True
 
     async def _has_put(self, db: Database, revision: int) -> bool:
-        prefix = self._keys.prefix
-        written = Range(prefix, prefix_end(prefix), 1, keys_only=True, revision=revision, changed_since=revision - 1)
+        written = Range(*self._parser.span, 1, keys_only=True, revision=revision, changed_since=revision - 1)
         try:
             (page,) = await db.fetch_pages([written])
         except StaleRevision:
@@ -232,7 +231,8 @@ class Feed:
             self.start(db, revision)
 
     async def _watch(self, db: Database) -> SynodError:
-        watch = db.store.watch(self._keys.prefix, revision=self.position + 1, progress=True)
+        first, last = self._parser.span
+        watch = db.store.watch(first=first, last=last, revision=self.position + 1, progress=True)
         try:
             while True:
                 self._receive(await watch.next())

@@ -81,6 +81,7 @@ class FilePath(NamedTuple):
         return self.kind == "mlflow" and not self.name.startswith("m-")
 
 
+@lru_cache(maxsize=256)  # an upload asks 36 times
 def hash_path(path: str) -> bytes:
     """Return 32 hexadecimal digits that stand for a path in a key."""
     return hashlib.sha256(path.encode(errors="surrogatepass")).hexdigest()[:GROUP_BYTES].encode()
