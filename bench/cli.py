@@ -386,17 +386,17 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
     given = options["in_flight"]
     counts = [_default_in_flight(options)] if given is None else _parse_numbers("--in-flight", given, int)
     sweep: dict[str, Any] | None = None
-    if options["rate"]:
-        rates = _parse_numbers("--rate", options["rate"], float)
+    rates = _parse_numbers("--rate", options["rate"], float) if options["rate"] else []
+    if rates:
         load |= {"loop": "open", "rate": rates[0], "in_flight": max(counts)}
         sweep = {"axis": "load.rate", "values": rates}
     else:
         load |= {"in_flight": counts[0]}
         sweep = {"axis": "load.in_flight", "values": counts}
     if options["saturate"]:
-        if options["rate"] and len(rates) > 1:
+        if len(rates) > 1:
             raise SuiteError("--saturate begins at --rate, and chooses the later loads: give one rate")
-        load["saturation"] = {"first": rates[0], "last": max(rates[0], 1_000_000.0)} if options["rate"] else {}
+        load["saturation"] = {"first": rates[0], "last": max(rates[0], 1_000_000.0)} if rates else {}
         sweep = None
     is_sample_given = click.get_current_context().get_parameter_source("sample") is not ParameterSource.DEFAULT
     experiment: dict[str, Any] = {

@@ -85,8 +85,9 @@ class SnapshotFetcher:
 
     async def _receive(self, peer: ReplicaId, frontier: Frontier, epoch: int, receiver: SnapshotReceiver) -> int:
         """Return the size of the snapshot, once it has arrived."""
+        deadline = asyncio.timeout(None)
         try:
-            async with asyncio.timeout(None) as deadline:
+            async with deadline:
                 self._transfer = _Transfer(peer, receiver, deadline)
                 size = await self._links.transport.fetch_snapshot(peer, frontier=frontier, epoch=epoch, sink=receiver)
         except TimeoutError:

@@ -41,7 +41,8 @@ def is_own_connection(client: tuple[Any, ...], server: tuple[Any, ...]) -> bool:
         with suppress(psutil.Error, OSError):
             process = psutil.Process(pid)
             sockets = process.net_connections("tcp") if process.uids().effective == os.geteuid() else []
-            if any(each.raddr and (_normalize(each.laddr), _normalize(each.raddr)) == wanted for each in sockets):
+            ends: list[tuple[Any, Any]] = [(each.laddr, each.raddr) for each in sockets]  # a listener has no remote one
+            if any(remote and (_normalize(local), _normalize(remote)) == wanted for local, remote in ends):
                 return True
     return False
 
