@@ -153,7 +153,7 @@ PLAN: Final = (
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     Measurement(
         "everyday",
-        1800,
+        800,
         f"{_MICRO}everyday --seed 53 --scale 1.02 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
