@@ -79,7 +79,8 @@ async def check_order(
         if found and not any(plan.has_value(each, at) for each in found):
             await check_field(backend, plan, field, source)
             if field.entity == "metrics" and at == 0 and not is_shown:
-                raise FilterError(f"none of the selected runs has the metric {field.key!r}", source, field.position)
+                problem = f"none of the selected runs has the metric {field.key!r}, unless it is NaN"
+                raise FilterError(problem, source, field.position)
 
 
 async def warn_of_unknown_names(backend: Backend, plan: QueryPlan) -> None:

@@ -73,13 +73,12 @@ def test_a_hexadecimal_lease_id_is_rejected_with_its_decimal_form(command, given
 
 
 @pytest.mark.parametrize("command", [["revoke"], ["ttl"], ["keep-alive", "--once"]])
-def test_a_lease_id_that_is_padded_like_etcdctls_is_decimal_with_a_warning(synod, command):
+def test_a_lease_id_that_is_padded_like_etcdctls_is_refused_with_both_readings(synod, command):
     synod("lease", "grant", "60", "--id", "9010")  # it may exist already
     result = synod("lease", *command, "0000000000009010", "--json")
-    synod("lease", "revoke", "9010")
-    assert result.exit_code == 0
-    assert json.loads(result.stdout)["lease"] == 9010
-    assert re.fullmatch(rf"Warning: .* lease 9010\. .* {0x9010}\.\n", result.stderr)
+    assert result.exit_code == 2
+    assert {"9010", str(0x9010)} <= set(re.findall(r"\d+", result.output))
+    assert synod("lease", "revoke", "9010").exit_code == 0
 
 
 @pytest.mark.parametrize(("given", "lease"), [("0000000000000009", 9), ("09000", 9000), ("1" * 16, int("1" * 16))])

@@ -48,10 +48,12 @@ def test_an_unknown_name_in_an_order_is_reported_with_near_matches(lab, runs, or
         lab.find("Train", order_by=order)
 
 
-def test_a_known_name_without_a_value_sorts_last(lab, runs):
+def test_a_known_name_without_a_value_sorts_last_unless_no_match_has_one(lab, runs):
     bare = lab.put_execution("Train")
-    assert len(lab.find("Train", f"id = {bare.id}", order_by="metrics.val/loss")) == 1
-    assert len(lab.find("Train", order_by="metrics.diverged.min")) == 4
+    assert [each.id for each in lab.find("Train", order_by="metrics.val/loss")] == [runs[1], runs[2], runs[0], bare.id]
+    for source, order in ((f"id = {bare.id}", "metrics.val/loss"), ("", "metrics.diverged.min")):
+        with pytest.raises(FilterError, match="none of the selected runs has the metric"):
+            lab.find("Train", source, order_by=order)
 
 
 def test_none_and_paths_are_kept_and_none_deletes_in_an_update(lab):
