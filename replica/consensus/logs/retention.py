@@ -1,8 +1,9 @@
 """Log retention for partitioned logs: keeps slots that a peer still needs even though a snapshot covers them.
 
 A snapshot spans all logs, and a replica installs one only if it covers its own snapshot in every log. Two replicas that
-each lack what the other has discarded could never catch up. So slots are kept until every peer has them, or until the
-local snapshot is ahead of that peer in every log.
+each lack what the other has discarded could never catch up. So slots are kept until every peer has them, or until a
+report shows that the local snapshot is ahead of that peer in every log. Only a report that arrives after the snapshot
+counts: by older ones, two replicas that cannot hear each other would each take itself to be ahead.
 
 Peers that have been silent for `FORGET_S` are ignored; otherwise a permanently lost replica would make the logs grow
 without bound. The exception is a partition in which both sides can decide, each in its own logs: then both sides keep
@@ -41,12 +42,15 @@ class Retention:
         """Each peer's last delivered slot by log; None before its first report."""
         self.covered = [0] * logs
         """The last slot of each log that the local snapshot covers."""
+        self._needless: dict[ReplicaId, Sequence[int]] = {}
+        """The last slot of each log that a peer has, or can get with a snapshot, by its last report."""
 
     def on_report(self, peer: ReplicaId, delivered: Sequence[int], now: float) -> None:
         """Record a peer's delivery report."""
         if len(delivered) == len(self.covered):
             self.delivered[peer] = delivered
             self._heard_at[peer] = now
+            self._needless[peer] = self.covered if all(map(ge, self.covered, delivered)) else delivered
 
     def source(self, after: ReplicaId, log: int, slot: int) -> ReplicaId | None:
         """Return the next peer after `after` (cyclically) known to cover both `slot` and the local snapshot."""
@@ -62,11 +66,6 @@ class Retention:
         if silent and self._can_decide(silent) and self._can_decide({self._replica, *self.delivered} - silent):
             silent = set()
         floors = list(self.covered)
-        for peer, progress in self.delivered.items():
-            if peer in silent:
-                continue
-            if progress is None:
-                return [0] * len(floors)
-            if any(covered < slot for covered, slot in zip(self.covered, progress, strict=True)):
-                floors = [min(floor, slot) for floor, slot in zip(floors, progress, strict=True)]
+        for peer in self.delivered.keys() - silent:
+            floors = list(map(min, floors, self._needless.get(peer, [0] * len(floors))))
         return floors

@@ -209,6 +209,18 @@ def test_a_silent_peer_is_waited_for_only_where_it_could_have_decided_something_
     assert floors(2) == [3, 10], "they may be ahead in a log of their own, and need this one"
 
 
+def test_a_report_from_before_a_snapshot_does_not_show_that_the_snapshot_is_ahead_of_the_peer():
+    retention = Retention(1, (2,), 2, 0.0, lambda replicas: len(replicas) >= 2)
+    retention.on_report(2, (3, 4), 0.0)
+    retention.covered = [10, 10]
+    assert retention.floors(1.0) == [3, 4], "it may have gone on in one log, and discarded that"
+    retention.on_report(2, (3, 4), 2.0)
+    retention.covered = [20, 20]
+    assert retention.floors(3.0) == [10, 10]
+    retention.on_report(2, (3, 21), 4.0)
+    assert retention.floors(5.0) == [3, 20]
+
+
 def test_snapshot_requests_rotate_over_the_peers_that_cover_the_slot_and_the_local_snapshot():
     retention = Retention(1, (2, 3, 4, 5, 6), 2, 0.0, lambda replicas: len(replicas) >= 4)
     retention.covered = [5, 10]
