@@ -73,11 +73,11 @@ def test_a_hexadecimal_lease_id_is_rejected_with_its_decimal_form(command, given
 
 
 @pytest.mark.parametrize("command", [["revoke"], ["ttl"], ["keep-alive", "--once"]])
-def test_a_lease_id_that_is_padded_like_etcdctls_is_refused_with_both_readings(synod, command):
+def test_a_lease_id_that_is_padded_like_etcdctls_is_refused(synod, command):
     synod("lease", "grant", "60", "--id", "9010")  # it may exist already
     result = synod("lease", *command, "0000000000009010", "--json")
     assert result.exit_code == 2
-    assert {"9010", str(0x9010)} <= set(re.findall(r"\d+", result.output))
+    assert f"without leading zeros. If 0000000000009010 is from etcdctl, pass {0x9010}." in result.stderr
     assert synod("lease", "revoke", "9010").exit_code == 0
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from synod.metadata import FilterError, InvalidValue, Metadata, UnknownProperty, UnknownType
-from synod.metadata.objects import reader
 from synod.metadata.query import candidates, pages
+from synod.metadata.storage import reused_objects
 
 
 @pytest.mark.heavy
@@ -96,20 +96,20 @@ def test_a_page_reads_no_more_than_it_needs(store, lab, monkeypatch, order):
         for number in range(300):
             load.put_artifact("Data", properties={"rows": number, "source": f"s{number:03}"})
     read = []
-    decode = reader.decode_object
+    decode = reused_objects.decode_object
 
     def counted(item):
         read.append(item)
         return decode(item)
 
     monkeypatch.setattr(candidates, "decode_object", counted)
-    monkeypatch.setattr(reader, "decode_object", counted)
+    monkeypatch.setattr(reused_objects, "decode_object", counted)
     token, seen = None, []
     for _ in range(3):
         page = lab.find("Data", order_by=order, limit=5, page=token)
         seen += [each.properties["rows"] for each in page]
         token = page.next
-    assert seen == list(range(15)) if order[0] != "-" else list(range(299, 284, -1))
+    assert seen == list(range(15) if order[0] != "-" else range(299, 284, -1))
     assert len(read) <= 3 * 64
 
 

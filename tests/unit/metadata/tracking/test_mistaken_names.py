@@ -60,15 +60,15 @@ def test_a_models_points_are_read_at_a_revision_without_summaries(endpoints, mon
     assert json.loads(command("metrics", "resnet", "acc", "--at", str(revision), "--json").stdout)[0]["value"] == 0.9
 
 
-def test_a_name_of_a_run_and_a_model_tags_the_model_with_a_warning(endpoints):
-    assert "synod.run:resnet" in command("tag", "resnet", "c=d").stderr
-    assert json.loads(command("tag", "resnet@1", "--json").stdout) == {"c": "d"}
+def test_a_name_of_a_run_and_a_model_tags_neither(endpoints):
+    assert "synod.run:resnet" in command("tag", "resnet", "c=d", status=2).stderr
+    assert json.loads(command("tag", "resnet@1", "--json").stdout) == {}
     for ref in ("resnet@latest", "synod.run:resnet", "other"):
         assert json.loads(command("tag", ref, "a=b", "--json").stdout)["a"] == "b"
 
 
 def test_a_command_that_takes_the_model_mentions_the_run(endpoints):
-    for name, status in (("show", 0), ("lineage", 0), ("delete", 5)):
+    for name, status in (("show", 0), ("lineage", 0), ("delete", 2)):
         assert "synod.run:resnet" in command(name, "resnet", status=status).stderr
     assert not command("show", "other").stderr
 
