@@ -34,7 +34,7 @@ def is_own_connection(client: tuple[Any, ...], server: tuple[Any, ...]) -> bool:
     """Return True if a connection's client is a process of this user, or on Linux of root, who can read the store."""
     if PLATFORM == "linux":
         return find_owner(client, server) in {os.geteuid(), 0}
-    import psutil  # not installed on Linux
+    import psutil  # Linux does not need it
 
     wanted = _normalize(client), _normalize(server)
     for pid in reversed(psutil.pids()):  # a client is mostly a recent process
