@@ -81,11 +81,17 @@ def write_bytes(target: Source, content: bytes) -> None:
     _write(target, lambda system, path: system.pipe_file(path, content))
 
 
-def remove_file(file: Source) -> None:
-    """Remove a file, if it exists."""
+def remove_file(file: Source, check: Callable[[], object] | None = None) -> None:
+    """Remove a file, if it exists. ``check`` is called before each attempt, and raises to stop."""
     system, path = _resolve(file)
+
+    def remove() -> None:
+        if check is not None:
+            check()
+        system.rm_file(path)
+
     with suppress(NoData):
-        file.retry(lambda: system.rm_file(path))
+        file.retry(remove)
 
 
 def remove_tree(source: Source) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
@@ -86,13 +87,13 @@ class StoredDirectory:
         errors: list[Exception] = []
 
         def remove_file(name: str) -> None:
-            if check is not None:
-                check()
             try:
                 if self._root.path is not None:
                     _unlink(f"{self._path}/{name}".removesuffix("/"), check)
                 else:
-                    remote.remove_file(self._root.child(f"{self._directory}/{name}".removesuffix("/")))
+                    remote.remove_file(self._root.child(f"{self._directory}/{name}".removesuffix("/")), check)
+                    if check is not None:
+                        check()  # an object cannot be put back, so a removal that outlasted the lock is an error
             except FileNotFoundError:
                 pass
             except Unavailable:
@@ -122,7 +123,14 @@ def _unlink(path: str, check: Callable[[], object] | None) -> None:
         os.unlink(path)
         return
     aside = os.path.join(os.path.dirname(path), f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}{TEMPORARY_SUFFIX}")
-    os.rename(path, aside)
+    check()
+    try:
+        os.rename(path, aside)
+    except OSError as error:
+        if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+            raise
+        os.unlink(path)  # no upload can have added a file to so full a disk
+        return
     try:
         check()
     except BaseException:
