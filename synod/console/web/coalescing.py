@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from uvicorn.protocols.http.auto import AutoHTTPProtocol
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 BUFFER_BYTES_MAX: Final = 64 * 1024
 """A buffer of this size is flushed at once, so that the transport's flow control still applies."""
@@ -46,8 +46,11 @@ class CoalescingTransport:
             self._transport.write(data)
 
 
-class CoalescingProtocol(AutoHTTPProtocol):  # type: ignore[misc, valid-type]
-    """uvicorn's HTTP protocol over a `CoalescingTransport`."""
+class CoalescingProtocol(H11Protocol):
+    """uvicorn's HTTP protocol over a `CoalescingTransport`.
 
-    def connection_made(self, transport: asyncio.Transport) -> None:
-        super().connection_made(CoalescingTransport(transport))
+    It uses h11 even if httptools is installed, with which uvicorn accepts headers of any size.
+    """
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(cast("asyncio.Transport", CoalescingTransport(transport)))

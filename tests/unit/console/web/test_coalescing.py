@@ -38,3 +38,12 @@ async def test_a_long_write_reaches_the_transport_at_once_and_in_order():
     coalescing.write(b"head")
     coalescing.writelines([b"er", body])
     transport.write.assert_called_once_with(b"header" + body)
+
+
+async def test_endless_headers_are_refused():
+    transport = socket_transport()
+    config = uvicorn.Config(Response(b"{}"), interface="asgi3", log_config=None)
+    protocol = CoalescingProtocol(config=config, server_state=ServerState(), app_state={})
+    protocol.connection_made(transport)
+    protocol.data_received(b"GET / HTTP/1.1\r\nHost: localhost\r\nCookie: " + b"a" * (1 << 20))
+    assert transport.write.call_args.args[0].startswith(b"HTTP/1.1 400")
