@@ -15,7 +15,9 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
+from pathlib import Path
+from stat import S_ISDIR, S_ISREG
 from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
@@ -58,6 +60,7 @@ class Entry(NamedTuple):
         return self.size is None
 
 
+@lru_cache(maxsize=256)  # an upload asks six times
 def check_path(path: str, *, reserved: bool = False) -> str:
     """Return a relative path in its normal form; empty for the root itself. Raises `UnsafeName`."""
     if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
@@ -123,7 +126,7 @@ class ArtifactRoot:
 
     def uri_of(self, path: str) -> str:
         """Return the URI at which a client with access to the storage reads a file."""
-        return absolute_uri(Source(self.uri).child(self._check(path)).uri)
+        return self._backend.uri_of(self._check(path))
 
     def stat(self, path: str) -> Entry | None:
         """Return the entry at a path, or None if there is none."""
@@ -241,7 +244,22 @@ class _LocalFiles:
         self._last_published: tuple[str, tuple[int, int] | None] = "", None
         """The path and the `_identify` of a file whose directories are all durable."""
 
+    def _plain_path(self, path: str) -> str | None:
+        """Return a path in the file system if it has no link below the root, which is resolved already."""
+        if os.name != "posix":  # Windows has other kinds of links, and another separator
+            return None
+        plain = self._root.rstrip("/")
+        for name in path.split("/") if path else ():
+            if os.path.islink(plain := f"{plain}/{name}"):
+                return None
+        return plain
+
+    def uri_of(self, path: str) -> str:
+        return Path(self._plain_path(path) or os.path.realpath(os.path.join(self._root, path))).as_uri()
+
     def _resolve(self, path: str) -> str:
+        if plain := self._plain_path(path):
+            return plain
         real = os.path.realpath(os.path.join(self._root, path))
         if os.path.commonpath((self._root, real)) != self._root:
             raise UnsafeName(f"{path!r} is a symbolic link that leaves the artifact root")
@@ -254,10 +272,13 @@ class _LocalFiles:
 
     def stat(self, path: str) -> Entry | None:
         real, name = self._resolve(path), path.rpartition("/")[2]
-        with suppress(FileNotFoundError):
-            if os.path.isfile(real):
-                return Entry(name, os.path.getsize(real))
-        return Entry(name, None) if os.path.isdir(real) else None
+        try:
+            status = os.stat(real)
+        except (OSError, ValueError):
+            return None
+        if S_ISREG(status.st_mode):
+            return Entry(name, status.st_size)
+        return Entry(name, None) if S_ISDIR(status.st_mode) else None
 
     def entries(self, path: str) -> Iterator[Entry]:
         try:
@@ -317,6 +338,9 @@ class _RemoteFiles:
             raise ContentError(f"the artifact root cannot be the web server {uri}: name a directory or an object store")
         self._source = Source(uri)
         self._source.filesystem()  # report a missing driver at startup
+
+    def uri_of(self, path: str) -> str:
+        return self._source.child(path).uri
 
     def stat(self, path: str) -> Entry | None:
         try:

@@ -177,6 +177,7 @@ class Upload:
             if last.was_new:
                 self._follows_sibling = dirname(last.path) == dirname(path)
                 known = known.assuming_absent((self._backend.keys.registration(file), record_key))
+        self._known_revision = known.revision if known else 0
         self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
         """Where in the root the file goes."""
@@ -229,6 +230,8 @@ class Upload:
     async def _prefetch_run(self, txn: TransactionBuilder) -> None:
         """Read in one message what `_choose` and the lock need to know of the file's run."""
         backend, keys, file = self._backend, self._backend.keys, self._run_file
+        if self._follows_sibling and txn.revision == self._known_revision:  # it has started from the sibling's reads
+            return
         if file and (external := txn.cached(keys.external(file.name))):
             run = int(external.value)
             own = [keys.run_markers(run)[1], keys.tag(run, KEY_TAG)]

@@ -28,6 +28,9 @@ HEADERS: Final = {
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
 
+_UNRENDERED_METHODS: Final = frozenset({"PUT", "PATCH", "DELETE"})
+"""No browser navigates, embeds or caches with them, so `HEADERS` would only cost the client time to parse."""
+
 PROBE_PATHS: Final = frozenset({"/health", "/ready", "/version"})
 """Their responses hold no data, so any host name may ask: probes address a pod by its IP."""
 
@@ -82,7 +85,7 @@ class SecurityMiddleware:
                 sent.setdefault("cache-control", "no-store")
             await send(message)
 
-        await self._app(scope, receive, guarded)
+        await self._app(scope, receive, send if scope["method"] in _UNRENDERED_METHODS else guarded)
 
     def _rejection(self, method: str, path: str, headers: Headers) -> str | None:
         if path in PROBE_PATHS and method in SAFE_METHODS:

@@ -34,7 +34,7 @@ from synod.metadata.model.errors import AlreadyExists, CyclicParent, InvalidValu
 from synod.metadata.objects.file_registry import FileRegistry
 from synod.metadata.objects.properties import merge_properties, validate_custom, validate_name, validate_properties
 from synod.metadata.objects.types import TypeCatalog
-from synod.metadata.storage.addresses import root_uri, split_address, to_address
+from synod.metadata.storage.addresses import own_root_uri, root_uri, split_address, to_address
 from synod.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.keys import EdgeCode, trailing_id
@@ -237,7 +237,7 @@ class ObjectWriter:
             item = txn.cached(self._keys.object(after.id))
             if item is not None and split_address(address := decode_address(item))[0]:
                 return msgspec.structs.replace(after, uri=address)
-        roots = [root_uri(), *self._roots.values()]
+        roots = [own_root_uri(), *self._roots.values()]
         return msgspec.structs.replace(after, uri=to_address(after.uri, roots))
 
     async def read_for_update(self, txn: TransactionBuilder, identity: int) -> AnyObject:

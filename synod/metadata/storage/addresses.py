@@ -76,11 +76,16 @@ def to_uri(address: str) -> str:
     """Resolve an address. If it was written under another directory than this process's root, that takes a stat."""
     root, path = split_address(address)
     if root.startswith(_LOCAL):
-        location = artifact_location()
-        own = _cached_root_uri(location) if os.path.isabs(location) else root_uri(location)
+        own = own_root_uri()
         if own != root and own.startswith(_LOCAL) and _exists(own + path) and not _exists(root + path):
             return own + path
     return root + path
+
+
+def own_root_uri() -> str:
+    """Like `root_uri` for this process's root. An absolute path is resolved once."""
+    location = artifact_location()
+    return _cached_root_uri(location) if os.path.isabs(location) else root_uri(location)
 
 
 _cached_root_uri: Final = functools.lru_cache(maxsize=8)(root_uri)

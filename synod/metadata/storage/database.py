@@ -347,6 +347,10 @@ class Database:
         """Note a revision seen in a response. Audit records are keyed by the newest one."""
         self.newest_revision = max(self.newest_revision, revision)
 
+    def has_read(self, key: bytes, revision: int) -> bool:
+        """Return True if `get_key` needs no message, because the transaction that is being built has read the key."""
+        return bool((txn := _building_at(revision)) and txn.peek_cached([key]))
+
     async def get_key(self, key: bytes, revision: int = 0) -> KeyValue | None:
         """Read one key, by default at the newest revision."""
         if (txn := _building_at(revision)) and (cached := txn.peek_cached([key])):

@@ -110,6 +110,7 @@ def parse_path(uri: str) -> FilePath | None:
     return None
 
 
+@lru_cache(maxsize=256)
 def parse_reference(uri: str, *, literal: bool) -> Reference | None:
     """Return what a URI may need: part of a group, or the directory of a run or a store. It may be too much.
 

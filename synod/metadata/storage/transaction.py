@@ -137,7 +137,9 @@ class TransactionBuilder:
     async def prefetch(self, keys: Iterable[bytes]) -> None:
         """Read many keys concurrently, for later calls. A key that none of them uses is not compared."""
         missing = [key for key in dict.fromkeys(keys) if key not in self._read_cache]
-        if missing and not self.revision:
+        if not missing:
+            return
+        if not self.revision:
             items, revision = await read_snapshot(self._store, missing, nearby=self.stale)
             if self.revision in {0, revision}:  # unless a concurrent read has chosen another
                 self.revision = revision
@@ -150,6 +152,8 @@ class TransactionBuilder:
         """Like `prefetch`, for those of the prefixes that have few keys. The attempt must have its revision."""
         assert self.revision
         prefixes = [each for each in prefixes if each not in self._prefix_cache]
+        if not prefixes:
+            return
         spans = [Range(each, prefix_end(each), FEW_KEYS, revision=self.revision) for each in prefixes]
         for prefix, page in zip(prefixes, await asyncio.gather(*map(self._store.read, spans)), strict=True):
             assert isinstance(page, Ranged)
@@ -265,8 +269,8 @@ class TransactionBuilder:
         if self.stale:
             conditions |= self.read_set.conditions
         for condition in list(conditions):
-            if isinstance(condition, Compare) and condition.target == "mod" and condition.operand:
-                conditions.pop(Compare(condition.key, "exists", "=", 1), None)  # implied by the key's revision
+            if isinstance(condition, Compare) and condition.target == "mod":  # which implies whether the key exists
+                conditions.pop(Compare(condition.key, "exists", "=", int(bool(condition.operand))), None)
         writes: list[Simple] = [*self._deleted_ranges, *self._writes.values()]
         otherwise: list[Simple] = []
         if marker is not None:

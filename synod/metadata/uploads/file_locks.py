@@ -147,9 +147,8 @@ class FileLock:
         txn.delete(backend.keys.unwritten)
         if (path := parse_path(target.uri)) is None or not path.inner:
             return target, None, None
-        record, ids = await asyncio.gather(
-            read_upload(backend, txn, target.run, target.uri), find_references(backend, txn, path)
-        )
+        record = await read_upload(backend, txn, target.run, target.uri)
+        ids = await find_references(backend, txn, path)
         holders = await require_mutable(backend, txn, path, ids, target.copies)
         is_known = bool(target.run or record or holders)
         if (registration := await register_upload(backend, txn, target.uri, is_known=is_known)) is None:
@@ -189,16 +188,21 @@ class FileLock:
 
         async def renew() -> None:
             while self._path is not None:
-                await asyncio.sleep(RENEW_EVERY_S)
                 self.known = None
                 with suppress(SynodError):
                     await self._db.transact(None, build, reading=True)
+                await asyncio.sleep(RENEW_EVERY_S)
 
-        task = asyncio.create_task(renew())
+        def start() -> None:  # most blocks end before that, and need no task
+            pending.append(asyncio.create_task(renew()))
+
+        pending: list[asyncio.Handle | asyncio.Task[None]] = [
+            asyncio.get_running_loop().call_later(RENEW_EVERY_S, start)
+        ]
         try:
             yield
         finally:
-            task.cancel()
+            pending[-1].cancel()
 
     async def release(self, content: Content | None, *, is_stored: bool) -> bool:
         """Record the outcome, and return True if the file's digest has to be read and passed to `record_digest`.

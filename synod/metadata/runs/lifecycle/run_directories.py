@@ -30,9 +30,11 @@ class RunDirectory(NamedTuple):
 
 async def read_run_directory(backend: Backend, run: Execution, revision: int) -> RunDirectory:
     """Return the directory of a run's artifact URI."""
-    uri, key = await asyncio.gather(
-        read_artifact_uri(backend, run, revision), backend.db.get_key(backend.keys.tag(run.id, KEY_TAG), revision)
-    )
+    db, tag = backend.db, backend.keys.tag(run.id, KEY_TAG)
+    if db.has_read(tag, revision):  # as in every upload, which this saves two tasks
+        uri, key = await read_artifact_uri(backend, run, revision), await db.get_key(tag, revision)
+    else:
+        uri, key = await asyncio.gather(read_artifact_uri(backend, run, revision), db.get_key(tag, revision))
     if not uri.startswith(PROXY) or uri.startswith(f"{PROXY}{STORES}/"):
         return RunDirectory(uri, is_exclusive=True, is_layer=True)
     is_random = key is None and run.type == RUN_TYPE and is_external_run_id(run.external_id or "")

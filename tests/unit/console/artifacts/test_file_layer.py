@@ -157,6 +157,23 @@ async def test_an_upload_that_has_lost_its_lock_reads_the_file_for_its_digest(si
     assert (await site.md.files(run))["a"].digest.endswith(hashlib.sha256(b"paused").hexdigest())
 
 
+async def test_a_slow_upload_renews_its_lock(site, monkeypatch):
+    run, renewed, renewals = await site.new_run(), threading.Event(), []
+    commit, read_own = PendingFile.commit, file_locks.FileLock._read_own
+
+    async def note(lock, txn, path):
+        renewals.append((own := await read_own(lock, txn, path)).lock)
+        if own.lock > 2:
+            renewed.set()
+        return own
+
+    monkeypatch.setattr(PendingFile, "commit", lambda file: renewed.wait(60) and commit(file))
+    monkeypatch.setattr(file_locks.FileLock, "_read_own", note)
+    monkeypatch.setattr(file_locks, "RENEW_EVERY_S", 0.001)
+    await site.put(run, "a", b"slow")
+    assert renewals[:3] == [1, 2, 3]
+
+
 async def test_a_failure_of_the_storage_restores_the_digest_and_frees_the_lock(site, monkeypatch):
     run = await run_with_model(site, "uploaded")
     version = await site.register(run, "model")

@@ -24,3 +24,11 @@ def test_the_directories_above_a_file_are_flushed_unless_they_are_known_to_be_du
     shutil.rmtree(tmp_path / "a")
     assert upload("a/b/3") == ["a/b/3", "a/b", "a", "."]
     assert upload("a/c/4") == ["a/c/4", "a/c", "a", "."]
+
+
+def test_a_uri_is_that_of_the_file_behind_any_link(tmp_path):
+    (tmp_path / "real dir").mkdir()
+    (tmp_path / "link").symlink_to("real dir")
+    root = ArtifactRoot(str(tmp_path))
+    for path in ("real dir/ü #.txt", "link/ü #.txt", "missing/a", ""):
+        assert root.uri_of(path) == (tmp_path / path).resolve().as_uri()
