@@ -6,7 +6,7 @@ from typing import Final
 
 import numpy as np
 
-from synod.datasets.detection.amounts import OUTER_SHARE, TENFOLD, Amounts, Fit
+from synod.datasets.detection.amounts import OUTER_SHARE, TENFOLD, Amounts, Fit, are_distinct_integers
 from synod.datasets.detection.attribution import attribute
 from synod.datasets.detection.discrepancies import (
     CLEAR_SCORE,
@@ -35,7 +35,6 @@ MINORITY_SHARE_MIN: Final = 0.15
 SKEW_DEVIATIONS: Final = 2.5
 """A band of residuals is one-sided if it exceeds its mirror image by this many standard deviations."""
 
-KEY_SHARE: Final = 0.99
 EXACT_SHARE: Final = 0.75
 """The shares of distinct numbers in a key, and of exact predictions in a column that its row determines."""
 TIME_SHARE: Final = 0.98
@@ -124,10 +123,7 @@ def _find_skewed_tail(fit: Fit, clear: float) -> Bits:
 
 def _may_be_keys(amounts: Amounts, k: int) -> bool:
     """Return True for integers that all differ, and that no other column predicts. Their size may mean nothing."""
-    cells = amounts.numbers[~np.isnan(amounts.numbers[:, k]), k]
-    if len(amounts.fits[k].model.predictors) or (cells % 1).any():
-        return False
-    return len(np.unique(cells)) > KEY_SHARE * len(cells)
+    return not len(amounts.fits[k].model.predictors) and are_distinct_integers(amounts.numbers[:, k])
 
 
 def _may_be_codes(amounts: Amounts, k: int) -> bool:

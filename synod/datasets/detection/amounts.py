@@ -24,6 +24,7 @@ SAMPLE_ROWS: Final = 1000
 """The regressions learn from at most this many rows."""
 DISTINCT_MIN: Final = 15
 """A column with fewer numbers may predict others, but holds no amounts."""
+KEY_SHARE: Final = 0.99
 MAGNITUDE_MAX: Final = 1e30
 """Larger numbers, and those below its inverse, could overflow the sums of squares."""
 LOG_MAX: Final = 150.0
@@ -110,6 +111,7 @@ class Amounts:
         self.logs: Floats = np.arcsinh(numbers / self.units)
         self.sample = np.random.default_rng(0).permutation(len(numbers))[:SAMPLE_ROWS]
         self._is_extreme = np.isnan(_without_extremes(self.logs))
+        self._targets = [k for k, column in enumerate(numbers.T) if not _counts_rows(column)]
         self.fits = dict(self._fit_all(self.sample))
         # Wrong cells can keep the best predictor from being selected. So learn again, from the rows that seem right.
         is_doubtful = np.isnan(numbers[self.sample][:, np.isnan(numbers).mean(axis=0) < OUTER_SHARE]).any(axis=1)
@@ -134,7 +136,7 @@ class Amounts:
         if np.isnan(self.numbers[rows]).all(axis=0).any():
             return
         linear, logs = _without_extremes(self.numbers[rows]), _without_extremes(self.logs[rows])
-        regressions = {k: each for k in range(linear.shape[1]) if (each := _fit_sum(linear, k)) is not None}
+        regressions = {k: each for k in self._targets if (each := _fit_sum(linear, k)) is not None}
         totals = fit_totals(linear, regressions)
         for k, each in regressions.items():
             if (fit := self._fit(k, totals.get(k, each), linear, logs)) is not None:
@@ -196,6 +198,18 @@ def _fit_sum(linear: Floats, k: int) -> LinearModel | None:
     if len(values) < DISTINCT_MIN or 2 * counts.max() > counts.sum():
         return None
     return fit_robustly(linear, k, relative_to=np.hypot(cells, np.median(np.abs(values))))
+
+
+def are_distinct_integers(cells: Floats) -> bool:
+    """Return True if a column's numbers are integers that nearly all differ."""
+    cells = cells[~np.isnan(cells)]
+    return not (cells % 1).any() and len(np.unique(cells)) > KEY_SHARE * len(cells)
+
+
+def _counts_rows(cells: Floats) -> bool:
+    """Return True for distinct integers that fill half of their range. Amounts that lay so close would repeat."""
+    low, high = np.nanquantile(cells, [OUTER_SHARE, 1 - OUTER_SHARE])
+    return bool(2 * ((low <= cells) & (cells <= high)).sum() > high - low) and are_distinct_integers(cells)
 
 
 def _log_sizes(numbers: Floats) -> Floats:

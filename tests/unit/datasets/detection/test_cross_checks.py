@@ -63,6 +63,13 @@ def test_a_wrong_amount_is_found_and_not_the_numbers_that_predict_it(name, kind)
     assert accuracy(found, wrong)[1] >= 0.6
 
 
+@pytest.mark.parametrize("step", [1, 1.3], ids=["all rows", "some rows dropped"])
+def test_a_row_number_is_no_amount(step):
+    numbers = (np.arange(300) * step).astype(int)
+    years = 70 + np.searchsorted([29, 57, 85, 125, 152, 182, 216, 244, 280], np.arange(300), side="right")
+    assert not check({"id": numbers, "year": years})[0].any()
+
+
 def test_an_amount_in_thousands_is_found_without_any_related_number():
     amounts = np.random.default_rng(0).lognormal(3, 0.8, 1000).round(2)
     amounts[:20] /= 1000
