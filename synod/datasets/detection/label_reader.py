@@ -190,12 +190,24 @@ class LabelReader:
             try:
                 row, column = locate_cell(self._table, line)
             except TableError as error:
-                raise (self._with_advice(error) if cell else error) from None
+                if cell is None and is_moved and self._other_version:
+                    cells.append(self._added_cell(line))
+                    continue
+                raise (self._with_advice(error) if cell or is_moved else error) from None
             # A line that was added by hand has the numbering of its file, which is not this table's.
             now = self._find(row) if is_moved else row
             cells.append(cell or _Cell(row, self._table.names[column], self._table.value(row, column), now, False))
         self._require_any_row([cell.row for cell in recorded if cell])
         return cells
+
+    def _added_cell(self, line: Mapping[str, str]) -> _Cell:
+        """Identify a line that was added by hand, and that does not fit this table's row of its number."""
+        number, names = parse_row_number(line["row"]), self._table.names
+        column = position(column_name(line["column"], names), names)
+        row = None if self._locator is None else self._locator.find_unchanged(number)
+        if row is not None and shows(line.get("value", value := self._table.value(row, column)), value):
+            return _Cell(number, names[column], value, row, False)
+        return _Cell(number, names[column], line.get("value", ""), None, False)
 
     def _recorded_cell(self, line: Mapping[str, str]) -> _Cell | None:
         if self._origin is None:

@@ -111,9 +111,8 @@ class RowLocator:
             return row
         if row not in self._origin.rows or row >= len(self._old):
             return None
-        checksum = self._old[row]
-        if self._old_counts[checksum] == 1 and checksum in self._unique_rows:
-            return self._unique_rows[checksum]
+        if (unchanged := self.find_unchanged(row)) is not None:
+            return unchanged
         values = {name: value for name, value in self._origin.values(row).items() if name in self._table.names}
         cells = {self._table.names.index(name): value for name, value in values.items()}
         key = self._origin.key
@@ -126,6 +125,12 @@ class RowLocator:
             return None
         # A key may have been given to another row, as when rows are numbered afresh.
         return candidate if 2 * self._index.agreement(candidate, cells).cells > len(cells) else None
+
+    def find_unchanged(self, row: int) -> int | None:
+        """Find any row of the origin's table by its checksum, if both tables have it exactly once."""
+        if row >= len(self._old) or self._old_counts[self._old[row]] > 1:
+            return None
+        return self._unique_rows.get(self._old[row])
 
     @cached_property
     def _old_counts(self) -> Counter[bytes]:

@@ -448,3 +448,17 @@ def test_a_skipped_suggestion_is_not_also_reported_as_taken(cli, later):
     said = cli("repair people@1.1.0 --accept findings.csv --other-version")
     assert "are not applied" in said
     assert "as the check wrote them" not in said
+
+
+def test_a_line_that_was_added_by_hand_follows_its_row_to_another_version(tmp_path):
+    old = Table.of({"name": ["Ann", "Bo", "Cy", "Di"], "age": ["31", "580", "440", "27"]})
+    new = Table.of({"name": ["Di", "Cy", "Ann", "Bo"], "age": ["27", "44", "31", "580"]})
+    path, said = tmp_path / "questions.csv", []
+    origin_path(path).write_bytes(msgspec.json.encode(Origin.of(old, [0], {}, version="t")))
+    header = ["row", "column", "value", "wrong", "right"]
+    write(path, [header, [2, "age", 580, "yes", 58], [3, "age", 440, "yes", 44], [1, "age", 31, "no", ""]])
+    labels = read_labels(path, new, other_version=True, warn=said.append)
+    assert {row: right for row, right in zip(labels.rows.tolist(), labels.right, strict=True) if right} == {3: "58"}
+    assert "not applied: 1: row 3" in said[0]
+    with pytest.raises(TableError, match="--other-version"):
+        read_labels(path, new)
