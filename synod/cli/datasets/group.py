@@ -19,7 +19,7 @@ from synod.cli.datasets.exploration import diff, profile
 from synod.cli.datasets.gate import VIOLATED, exit_unless_passed, record_checks
 from synod.cli.datasets.impact import impact
 from synod.cli.datasets.progress import progress_reporter
-from synod.cli.datasets.read_options import read_flags
+from synod.cli.datasets.read_options import READER_FLAGS, read_flags
 from synod.cli.datasets.repair import other_version_option, repair
 from synod.cli.datasets.reporting import short_cell, table_errors
 from synod.cli.datasets.stores import (
@@ -484,9 +484,7 @@ def _open_sources(
         if split is not None and not also:
             raise click.UsageError("--split selects from NAME@VERSION, not from a file")
         return list(tables)
-    from synod.datasets.content.declarations import READER_OPTIONS
-
-    fixed = (name for name in options.__struct_fields__ if name not in READER_OPTIONS)
+    fixed = (name for name in options.__struct_fields__ if name not in READER_FLAGS)
     if all(map(_is_version, tables)) and any(getattr(options, name) not in (None, {}) for name in fixed):
         raise click.UsageError(
             "a version is read with the options that it was published with: leave out the format flags, other than "

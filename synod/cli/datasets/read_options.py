@@ -32,7 +32,7 @@ _FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
         {"type": int, "metavar": "YEAR", "help": "The first year that %y can mean, such as 1950."},
     ),
 }
-_READER_FLAGS: Final = {name: _FLAGS[name] for name in ("types", "missing", "century", "encoding")}
+READER_FLAGS: Final = {name: _FLAGS[name] for name in ("types", "missing", "century", "encoding")}
 """What a reader can declare about a version."""
 _PUBLISH_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "format": ("--format", {"type": click.Choice([*_FLAGS["format"][1]["type"].choices, "files"])}),
@@ -48,7 +48,7 @@ def read_flags(
     *, publishing: bool = False, version: bool = False
 ) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Add the flags to a command, which receives them as the `ReadOptions` ``options``, and print its warnings."""
-    flags = _READER_FLAGS if version else _FLAGS | (_PUBLISH_FLAGS if publishing else {})
+    flags = READER_FLAGS if version else _FLAGS | (_PUBLISH_FLAGS if publishing else {})
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(command)

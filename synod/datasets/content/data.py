@@ -7,6 +7,7 @@ import io
 import pickle
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, SupportsIndex, cast
 
@@ -24,7 +25,7 @@ from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
 from synod.datasets.content.layouts.sample_discovery import is_media
 from synod.datasets.content.layouts.splits import splits_by_name
 from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, Manifest
-from synod.datasets.content.options import ReadOptions, read_options
+from synod.datasets.content.options import ReadOptions, is_guess, read_options
 from synod.datasets.content.reading.fileset import FileSet
 from synod.datasets.content.reading.prefetcher import Prefetcher
 from synod.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
@@ -244,7 +245,8 @@ class Data:
 
         Args:
             options: any of ``types``, ``missing`` and ``century``, as in ``{"types": {"opened": "%d.%m.%Y"}}``. For
-                files that were uploaded, and so have no read options, also ``encoding``.
+                files that were uploaded, and so have no read options, also ``encoding``, ``header``, ``skip_rows``,
+                ``separator``, ``quoting`` and ``splits``.
 
         Raises:
             ContentError: another option is given, or ``types`` names an unknown column.
@@ -277,26 +279,38 @@ class Data:
     def _described_manifest(self) -> Manifest:
         """The manifest with a table description. If publication stored none, it is computed once per machine."""
         manifest = self.manifest
-        if manifest.format or manifest.options.format == "files":
+        if self._is_described:
             return manifest
         layout = LAYOUT if manifest.find_labels else UNLABELLED_LAYOUT
         cache_key = f"table {layout} of {self._fileset.cache_key} {manifest.files[0].name if manifest.files else ''}"
-        cache_key += f" in {(encoding := self._declared.options.encoding)}"
+        cache_key += f" with {(options := self._declared.upload_options)}"
         if (cached := self.cache.note(cache_key)) is not None:
             found = replace(msgspec.json.decode(cached, type=Manifest), files=manifest.files)
         else:
             found = describe(
                 manifest.files,
                 self._fileset.open,
-                ReadOptions(encoding=encoding),
+                ReadOptions(**options),
                 directory=self._fileset.is_directory,
                 find_labels=manifest.find_labels,
             )
             found = as_uploaded(found)
             self.cache.keep_note(cache_key, msgspec.json.encode(replace(found, files=())))
-        for message in found.warnings:
+        for message in filterfalse(is_guess, found.warnings):
             warn_about(self.name, message)
         return found
+
+    @property
+    def _is_described(self) -> bool:
+        """True if publishing has stored how the files are read."""
+        return bool(self.manifest.format) or self.manifest.options.format == "files"
+
+    def _require_one_reading(self) -> None:
+        """Raise `NotATable` if publishing would refuse these uploaded files for a guess."""
+        if not self._is_described and (guess := next(filter(is_guess, self._table_manifest.warnings), None)):
+            raise NotATable(
+                f"{self.name}: {guess}. Pass that option to with_options(), or download the data and publish it"
+            )
 
     @property
     def is_table(self) -> bool:
@@ -325,6 +339,7 @@ class Data:
         if not self._table_manifest.format:
             problem = f"{self.name} is not a table: read its files one by one (files, open, by_file)"
             raise NotATable("; ".join([problem, *self._table_manifest.warnings]))
+        self._require_one_reading()
         with extra("data"):
             from synod.datasets.content.tables.table import Table
 
@@ -393,6 +408,7 @@ class Data:
         if manifest.format != "csv" or self._joined_tables:
             return self
         form = manifest.form | {"columns": [(name, "string") for name, _ in manifest.form["columns"]], "text": True}
+        base._require_one_reading()
         view = Data(base.artifact, cache=self.cache, storage_options=self._options)
         view._split = self._split
         table = manifest.table and replace(manifest.table, date_formats={})
@@ -632,6 +648,7 @@ class Data:
             with suppress(NotATable, MissingLibrary):  # the files of an unreadable table are still files
                 manifest = base._table_manifest
         if manifest.samples is not None:
+            base._require_one_reading()
             return LabelledFiles(base._fileset, manifest.samples, self._split, transform)
         files = base.files if self._split is None else base._split_files[self._split]
         if base._fileset.is_directory:
@@ -682,6 +699,7 @@ class Data:
             return len(self._by_file())
         if manifest.table is None or self.parts:
             return sum(map(len, self.batches([], rows=ROWS_ALL)))
+        self._require_one_reading()
         members, rows = self._members, manifest.table.rows
         return sum(rows) if members is None else sum(rows[each] for each in members)
 

@@ -12,8 +12,9 @@ from synod.datasets.content.manifest import DECIDED_LAYOUT, Manifest
 from synod.datasets.content.options import ReadOptions
 from synod.filestore.errors import ContentError
 
-READER_OPTIONS: Final = ("types", "missing", "century", "encoding")
-"""The others decide which rows and columns a table has, and are fixed when it is published."""
+UPLOAD_OPTIONS: Final = ("encoding", "header", "skip_rows", "separator", "quoting", "splits")
+"""They decide which rows and columns a table has, so a reader can set them only if it was not published with any."""
+READER_OPTIONS: Final = ("types", "missing", "century", *UPLOAD_OPTIONS)
 
 
 class Declarations(msgspec.Struct, frozen=True):
@@ -29,9 +30,14 @@ class Declarations(msgspec.Struct, frozen=True):
         if fixed := [name for name in stated if name not in READER_OPTIONS]:
             raise ContentError(
                 f"a version is read with the option {fixed[0]} that it was published with. A reader can set only "
-                f"{', '.join(READER_OPTIONS)}"
+                f"types, missing and century, and for an uploaded file {', '.join(UPLOAD_OPTIONS)}"
             )
         return replace(self, options=_merge(self.options, given))
+
+    @property
+    def upload_options(self) -> dict[str, Any]:
+        """Those of `UPLOAD_OPTIONS` that are set."""
+        return _upload_options(self.options)
 
     def for_columns(self, names: Collection[str]) -> Declarations:
         """Return the declarations for one part of a package."""
@@ -42,8 +48,8 @@ class Declarations(msgspec.Struct, frozen=True):
         """Return the manifest by which the reader sees a table. Raises `ContentError`."""
         if self.options == ReadOptions() or not manifest.format:
             return manifest
-        if self.options.encoding is not None and not is_upload:
-            raise ContentError("a version keeps the encoding that it was published with: leave out the option encoding")
+        if not is_upload and (name := next(iter(self.upload_options), None)):
+            raise ContentError(f"a version keeps the {name} that it was published with: leave out the option {name}")
         converted = {kind for name, kind in self.options.types.items() if name not in self.unconverted}
         if "number_comma" in converted and manifest.format in {"excel", "json"}:
             raise ContentError("number_comma would misread a stored 1.234, so declare it when you publish this format")
@@ -66,8 +72,12 @@ def _merge(old: ReadOptions, new: ReadOptions) -> ReadOptions:
         types=old.types | new.types,
         missing=tuple(dict.fromkeys((*(old.missing or ()), *(new.missing or ())))) or None,
         century=new.century or old.century,
-        encoding=new.encoding or old.encoding,
+        **_upload_options(new),
     )
+
+
+def _upload_options(options: ReadOptions) -> dict[str, Any]:
+    return {name: value for name in UPLOAD_OPTIONS if (value := getattr(options, name)) is not None}
 
 
 def _as_text(manifest: Manifest, names: Collection[str]) -> dict[str, Any]:

@@ -56,7 +56,8 @@ def test_declarations_reach_the_annotations_of_a_package(md, tmp_path):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"separator": ";"}, "can set only"),
+        ({"sheet": "a"}, "can set only"),
+        ({"separator": ";"}, "keeps the separator"),
         ({"types": {"closed": "date"}}, "no column 'closed'"),
         ({"types": {"opened": "int"}}, "'opened' is not int64"),
         ({"encoding": "cp1252"}, "keeps the encoding"),
@@ -110,10 +111,33 @@ def test_a_stored_version_keeps_its_text_and_its_encoding_through_a_repair(md, t
     assert md.open(old)[0] == md.open(new)[0] == {"n": "1 ", "day": "31.12.2024", "town": "Zürich"}
 
 
+def uploaded(path):
+    stored = upload(path, f"{(path.parent / 'files').as_uri()}/")
+    return Data(Artifact(id=1, type="file", name="t", uri=stored.uri, digest=stored.digest, custom=stored.properties))
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "rows"),
+    [
+        ("5,7\n6,8\n", {"header": False}, 2),
+        ("5,7\n6,8\n", {"header": True}, 1),
+        ('n,t\n1,"a\n2,c"\n', {"quoting": False}, 2),
+        ("People\nname,city\nAda,Wien\n", {"skip_rows": 1}, 1),
+    ],
+)
+def test_an_upload_with_two_readings_is_no_table_until_the_reader_decides(tmp_path, content, options, rows):
+    (path := tmp_path / "t.csv").write_text(content)
+    data = uploaded(path)
+    for read in (Data.to_arrow, Data.by_row, len):
+        with pytest.raises(NotATable, match=f"guess: set {next(iter(options))}.*with_options"):
+            read(data)
+    assert data.by_file()[0]["content"] == content.encode()
+    assert len(data.with_options(options).to_arrow()) == rows
+
+
 def test_an_upload_keeps_its_text_and_takes_the_readers_encoding(tmp_path):
     (path := tmp_path / "t.csv").write_text("n,day,town\n1 ,31.12.2024,Zürich\n", encoding="cp1252")
-    stored = upload(path, f"{(tmp_path / 'files').as_uri()}/")
-    data = Data(Artifact(id=1, type="file", name="t", uri=stored.uri, digest=stored.digest, custom=stored.properties))
+    data = uploaded(path)
     with pytest.raises(NotATable, match="--encoding windows-1252"):
         data.to_arrow()
     assert data.with_options({"encoding": "cp1252"})[0] == {"n": "1 ", "day": "31.12.2024", "town": "Zürich"}
