@@ -5,6 +5,7 @@ Only each sample's key and a 64-bit hash of each of its cells are kept. The exam
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
     from synod.datasets.exploration.workspace import Workspace
 
 EXAMPLES: Final = 5
+
+_LARGE: Final = re.compile(r"\blarge_(?=(?:string|binary|list)\b(?!:))")
+"""Arrow's large types hold the same values as the others. pandas and Polars write them, and a CSV file does not."""
 
 SORTED_KEYS_MAX: Final = 4_000_000
 """So many keys are shown to be unique by sorting their hashes in memory, which saves 6 % of a diff."""
@@ -239,7 +243,11 @@ def _compare_schemas(before: Any, after: Any) -> dict[str, Any]:
     return {
         "columns_added": {name: kind for name, kind in new.items() if name not in old},
         "columns_removed": {name: kind for name, kind in old.items() if name not in new},
-        "columns_retyped": {name: (old[name], kind) for name, kind in new.items() if old.get(name, kind) != kind},
+        "columns_retyped": {
+            name: (old[name], kind)
+            for name, kind in new.items()
+            if name in old and _LARGE.sub("", old[name]) != _LARGE.sub("", kind)
+        },
     }
 
 

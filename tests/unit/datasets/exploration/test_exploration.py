@@ -181,6 +181,12 @@ def test_a_cell_that_turns_its_column_into_text_is_the_only_change(table, cells)
         assert (list(found.columns_retyped), found.changed) == (["x"], 1)
 
 
+def test_the_width_of_arrows_offsets_is_no_change_of_type(version):
+    cells = {"text": ["a"], "bytes": [b"a"], "words": [["a"]]}
+    large = {"text": pa.large_string(), "bytes": pa.large_binary(), "words": pa.large_list(pa.large_string())}
+    assert not diff(version(pa.table(cells)), version(pa.table(cells, pa.schema(large)))).columns_retyped
+
+
 def test_lost_digits_are_a_change(version):
     before = version({"id": [1, 2, 3], "x": ["007", "9007199254740993", "7"]}, key="id")
     assert diff(before, version({"id": [1, 2, 3], "x": [7.0, 2.0**53, 7.0]}, key="id")).changed == 2
