@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -47,17 +46,13 @@ def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
     return frame if index is None else frame.set_index(index)
 
 
-def mark_incomplete(frame: pd.DataFrame, omitted: str, *, partial: bool, is_default_limit: bool) -> pd.DataFrame:
-    """Set ``attrs["complete"]``, and tell the caller of ``to_pandas`` if ``omitted`` describes missing rows.
-
-    A caller who has chosen the limit gets a warning. One who may not know of it gets `InvalidValue`.
-    """
+def mark_incomplete(frame: pd.DataFrame, omitted: str, *, is_accepted: bool) -> pd.DataFrame:
+    """Set ``attrs["complete"]``. Raises `InvalidValue` if rows are ``omitted`` that the caller may expect."""
     frame.attrs["complete"] = not omitted
-    if omitted and not partial:
-        message = f"This result has only {counted(len(frame), 'row')}. {omitted} Pass partial=True to accept that."
-        if is_default_limit:
-            raise InvalidValue(message)
-        warnings.warn(message, stacklevel=3)
+    if omitted and not is_accepted:
+        raise InvalidValue(
+            f"This result has only {counted(len(frame), 'row')}. {omitted} Pass partial=True to accept that."
+        )
     return frame
 
 

@@ -54,11 +54,11 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame indexed by id, with a column for each property.
 
-        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
+        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out.
         """
         frame = display.to_frame(_object_rows(self.items))
         is_default_limit = len(self.items) == LIMIT
-        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
+        return display.mark_incomplete(frame, self._omitted(), is_accepted=partial or not is_default_limit)
 
     def _repr_html_(self) -> str:
         return display.html_table(_object_rows(self.items), self._omitted())
@@ -87,11 +87,11 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame with a row for each edge.
 
-        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
+        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out.
         """
         frame = display.to_frame(self._rows(), index=None)
         is_default_limit = max(self.depth.values()) == HOPS or len(self.nodes) == NODES_MAX
-        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
+        return display.mark_incomplete(frame, self._omitted(), is_accepted=partial or not is_default_limit)
 
     def _repr_html_(self) -> str:
         return display.html_table(self._rows(), self._omitted())
@@ -120,6 +120,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     states: tuple[AnyObject, ...]
     complete: bool
+    is_compacted: bool = False
+    """True if the store has no older states than these, although the object had some."""
 
     def __repr__(self) -> str:
         older = "" if self.complete else ", and older ones that are not shown"
@@ -128,11 +130,11 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame indexed by revision.
 
-        Unless ``partial``, raises `InvalidValue` if a default limit has left rows out, and warns if another has.
+        Unless ``partial``, raises `InvalidValue` if a default limit or a compaction has left rows out.
         """
         frame = display.to_frame(_object_rows(self.states), index="revision")
-        is_default_limit = len(self.states) == HISTORY_MAX
-        return display.mark_incomplete(frame, self._omitted(), partial=partial, is_default_limit=is_default_limit)
+        is_chosen = len(self.states) != HISTORY_MAX and not self.is_compacted
+        return display.mark_incomplete(frame, self._omitted(), is_accepted=partial or is_chosen)
 
     def _repr_html_(self) -> str:
         return display.html_table(_object_rows(self.states), self._omitted())

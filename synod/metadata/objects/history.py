@@ -51,7 +51,7 @@ class ChangeReader:
         complete = states[-1].revision == item.create_revision
         if at in {None, revision}:  # liveness has no history
             states[0] = (await self._reader.apply_liveness(states[:1], revision))[0] or states[0]
-        return History(states=tuple(states), complete=complete)
+        return History(states=tuple(states), complete=complete, is_compacted=not complete and len(states) < limit)
 
     async def diff(
         self, before: int, after: int, *, type: str | None = None, kind: Kind | None = None

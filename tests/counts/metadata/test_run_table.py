@@ -123,10 +123,7 @@ def test_every_cut_result_says_so(lab, meter):
     lab.put_output(training, model)
     lab.update(data, properties={"rows": 1})
     for result in (lab.find(limit=1), lab.lineage(model, hops=1), lab.history(data, limit=1)):
-        with pytest.warns(UserWarning, match="more") as caught:
-            result.to_pandas()
-        assert caught[0].filename == __file__
-        assert not result.to_pandas(partial=True).attrs["complete"]
+        assert not result.to_pandas().attrs["complete"]
         assert "re more" in result._repr_html_()
 
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from synod.metadata import InvalidValue, MissingLibrary, Page
+from synod.metadata import History, InvalidValue, MissingLibrary, Page
 
 
 @pytest.fixture
@@ -33,6 +33,17 @@ def test_a_result_that_a_default_limit_has_cut_is_no_frame(lab):
         with pytest.raises(InvalidValue, match="partial=True"):
             result.to_pandas()
         assert not result.to_pandas(partial=True).attrs["complete"]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_limit_that_the_caller_chose_gives_a_frame(runs):
+    frame = runs.find("Train", limit=2).to_pandas()
+    assert (len(frame), frame.attrs["complete"]) == (2, False)
+
+
+def test_a_compacted_history_is_no_frame(lab):
+    with pytest.raises(InvalidValue, match="partial=True"):
+        History(states=(lab.put_artifact("Data"),), complete=False, is_compacted=True).to_pandas()
 
 
 def test_results_convert_to_dataframes(runs):
