@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from replica.client import AsyncStore
@@ -108,7 +109,13 @@ def find_files(
     async def read_record(store: AsyncStore) -> AnyObject:  # a download needs no metrics
         backend = metadata._inner(store).backend
         if isinstance(ref, str):
-            return await backend.resolver.lookup(ref, at=revision)
+            try:
+                return await backend.resolver.lookup(ref, at=revision)
+            except NotFound:
+                with suppress(InvalidValue):  # several runs may be named like a model that does not exist yet
+                    if (run := await backend.resolver.run_named(ref, revision)) is not None:
+                        return run
+                raise
         return await backend.reader.get(await backend.resolver.identify(ref, revision), at=revision)
 
     if name is None or not isinstance(ref, str):
@@ -118,6 +125,7 @@ def find_files(
     if isinstance(found, Artifact) and name is not None:
         raise InvalidValue(
             f"{found.label} is downloaded whole; a name chooses among the files of a run. "
+            "For one file, leave out the name, and copy the file from the path that the download returns. "
             f"To download into a directory, pass target={str(name)!r} (--to {shlex.quote(str(name))})"
         )
 

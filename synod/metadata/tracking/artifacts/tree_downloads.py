@@ -88,7 +88,12 @@ class TreeSelector:
                 return files[path]
         known = ", ".join(list(files)[:20]) or "none"
         hint = await self._models_hint(run)
-        raise NotFound(f"{run.label} has no file called {name!r} (available: {known}){hint}")
+        problem = (
+            "is no model or data set: name one of its files, or '.' for all"
+            if name is None
+            else f"has no file called {name!r}"
+        )
+        raise NotFound(f"{run.label} {problem} (available: {known}){hint}")
 
     async def _models_hint(self, run: AnyObject) -> str:
         """Name a run's last models, which are not in its tree."""

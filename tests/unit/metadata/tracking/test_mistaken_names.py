@@ -33,6 +33,17 @@ def endpoints(tmp_path, monkeypatch):
     return url
 
 
+def test_a_download_of_a_run_asks_for_the_name_of_a_file(endpoints):
+    with synod.start_run("explain") as run:
+        run.log_artifact(b"fine", "report.txt")
+    for ref in ("explain", "synod.run:explain", run.id):
+        with pytest.raises(synod.NotFound, match=r"name one of its files, or '\.' for all \(available: report.txt"):
+            synod.download(ref)
+    synod.start_run("explain").finish()
+    with pytest.raises(synod.NotFound):
+        synod.download("explain")
+
+
 def test_metrics_and_files_are_those_of_the_run_that_is_named_like_its_model(endpoints):
     assert list(json.loads(command("metrics", "resnet", "--json").stdout)) == ["loss"]
     assert synod.download("resnet", "report.txt").read_text() == "fine"
