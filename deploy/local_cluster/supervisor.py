@@ -18,6 +18,9 @@ STOP_TIMEOUT_S = 15.0
 STATUS_TIMEOUT_S = 2.0
 POLL_S = 0.05
 
+STARTUP_S = 5.0
+"""Time for a replica to listen, or to exit because its port is taken. Until then, another cluster may answer for it."""
+
 SAVED_LOG_LINES = 10_000
 """How much of a log is fetched from another host."""
 
@@ -119,8 +122,12 @@ class Supervisor:
         self._directory.save(groups=True)
 
     def status(self) -> list[ReplicaStatus]:
+        return self._statuses(set())
+
+    def _statuses(self, unauthenticated: set[int]) -> list[ReplicaStatus]:
+        """Query all replicas, and add those that reject the credentials to ``unauthenticated``."""
         alarms: dict[int, str] = {}
-        found = [self._status(replica, alarms) for replica in self._directory.layout.replicas]
+        found = [self._status(replica, alarms, unauthenticated) for replica in self._directory.layout.replicas]
         for status in found:
             if not status.ready and status.replica in alarms:
                 status.problem = alarms[status.replica]
@@ -132,15 +139,25 @@ class Supervisor:
 
     def wait_ready(self, replicas: Sequence[int] | None, timeout_s: float) -> list[ReplicaStatus]:
         wanted = set(replicas) if replicas is not None else {r.replica for r in self._directory.layout.replicas}
-        deadline = time.monotonic() + timeout_s
+        started = time.monotonic()
         while True:
-            found = [s for s in self.status() if s.replica in wanted]
+            unauthenticated: set[int] = set()
+            statuses = self._statuses(unauthenticated)
+            found = [s for s in statuses if s.replica in wanted]
             dead = [s for s in found if not s.running]
             if dead:
                 raise ClusterError("; ".join(self._exit_report(s.replica) for s in dead))
             if all(s.ready for s in found):
                 return found
-            if time.monotonic() > deadline:
+            # A single replica may lag behind `auth disable`, and a token may be newer than what they have applied.
+            all_refuse = unauthenticated == {s.replica for s in statuses if s.running}
+            waited_s = time.monotonic() - started
+            if all_refuse and not self._directory.access.token and waited_s > min(STARTUP_S, timeout_s):
+                raise ClusterError(
+                    "the replicas run, but require authentication, so it is unknown whether they are ready: set "
+                    "SYNOD_TOKEN, or SYNOD_USER and SYNOD_PASSWORD, and repeat the command"
+                )
+            if waited_s > timeout_s:
                 late = "; ".join(f"replica {s.replica}: {s.problem or 'not ready'}" for s in found if not s.ready)
                 raise ClusterError(f"not ready after {timeout_s:g} s: {late}")
             time.sleep(POLL_S)
@@ -158,7 +175,7 @@ class Supervisor:
                     raise ClusterError(f"{error} ({timeout_s:g} s after its start)") from None
             time.sleep(POLL_S)
 
-    def _status(self, replica: ReplicaLayout, alarms: dict[int, str]) -> ReplicaStatus:
+    def _status(self, replica: ReplicaLayout, alarms: dict[int, str], unauthenticated: set[int]) -> ReplicaStatus:
         """Query one replica, and add the alarms that it reports about others to ``alarms``."""
         found = ReplicaStatus(
             replica=replica.replica,
@@ -176,6 +193,8 @@ class Supervisor:
             else:
                 self._query_synod(found, alarms)
         except admin.AdminError as error:
+            if error.unauthenticated:
+                unauthenticated.add(replica.replica)
             down = self._why_down(replica) if replica.engine else ""
             found.running, found.problem = not down, down or str(error)
         return found

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from deploy import Cluster
+from synod import connect
 from tests.integration.deploy.commands_support import done, folder, synod
 from tests.support.trainings import wait_until
 
@@ -105,6 +106,23 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
     # A replica added later gets a certificate too.
     assert "replica 4 is a member" in done("member", "add", "--folder", folder, "--timeout", "120")
     wait_until(lambda: synod("cluster", "status", "--folder", folder).exit_code == 0, "all replicas are ready")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(300)
+def test_starting_a_protected_cluster_without_credentials_asks_for_them(folder: str, monkeypatch) -> None:
+    done("cluster", "up", "--folder", folder, "--base-port", "0", "--replicas", "1")
+    with connect(",".join(Cluster.open(folder).endpoints)) as store:
+        store.auth.add_user("root", "password")
+        store.auth.grant_role("root", "root")
+        store.auth.enable()
+    done("cluster", "down", "--folder", folder)
+    refused = synod("cluster", "up", "--folder", folder, "--timeout", "30")
+    assert refused.exit_code == 1
+    assert "set SYNOD_TOKEN, or SYNOD_USER and SYNOD_PASSWORD" in refused.output
+    monkeypatch.setenv("SYNOD_USER", "root")
+    monkeypatch.setenv("SYNOD_PASSWORD", "password")
+    assert "is ready" in done("cluster", "up", "--folder", folder)
 
 
 def test_tls_where_replicas_would_not_see_the_certificates_is_refused(folder: str) -> None:
