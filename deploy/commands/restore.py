@@ -241,7 +241,11 @@ def restore_cluster(
     from replica.node.startup import format_data_directory
 
     if folder.exists() and any(folder.iterdir()) and not is_unfinished(folder):
-        raise ClusterError(f"{folder} is not empty: a backup is restored into an empty directory; nothing was changed")
+        remedy = "name a new or empty directory"
+        if Cluster.exists(folder):
+            wipe = shlex.join(["synod", "cluster", "down", "--wipe", "--folder", str(folder)])
+            remedy += f", or first delete this cluster and its data with `{wipe}`"
+        raise ClusterError(f"{folder} is not empty, so nothing was restored: {remedy}")
     try:
         with _creating_cluster(folder, command):
             gap = _default_revision_gap(file) if revision_gap is None else revision_gap

@@ -256,7 +256,7 @@ def test_a_recovery_that_is_refused_stops_no_replica(tmp_path):
 def test_a_repeated_restore_of_a_cluster_replaces_only_its_own_files():
     command = "restore backup --folder new --replicas 2 --base-port 0"
     synod(command)
-    assert "is not empty" in synod(command, 1).stderr
+    assert "`synod cluster down --wipe --folder new`" in synod(command, 1).stderr
     Path("new/UNFINISHED").write_text(f"synod {command}\n")  # as after a kill before the last step
     Path("new/notes.txt").write_text("the user's")
     for refused in ("cluster up --folder new", "cluster start 1 --folder new", "member list --folder new"):
