@@ -82,8 +82,9 @@ class HandshakeValidator:
         if known is not None and known.disk != disk:
             return Refuse(
                 RefusalCode.DIFFERENT_DISK,
-                f"replica {peer} is on record here with disk {known.disk}, and this is disk {disk}: its data "
-                "directory was lost or wiped, along with its promises, so it cannot rejoin under this id: "
+                f"replica {peer} is on record here with disk {known.disk}, and this is disk {disk}. If that disk "
+                "still exists, start it on that one. Otherwise its data directory was lost or wiped, along with its "
+                "promises, so it cannot rejoin under this id: "
                 f"put a new replica in its place (`synod member replace {peer}`)",
             )
         verdict = self._compare(peer, history)
@@ -132,9 +133,9 @@ class HandshakeValidator:
             RefusalCode.WENT_BACK,
             f"the data directory of replica {peer} was rolled back: it lacks what this replica saw of it (start "
             f"{past.starts[-1].number}, commit {past.commits}). An older copy was restored, or a second process runs "
-            "on a copy. Its later promises are lost, so it cannot rejoin under this id: put a new replica in its place "
-            f"(`synod member replace {peer}`); if a majority was rolled back, "
-            "see `synod recover --help`",
+            "on a copy. If its current directory still exists, start it on that one. Otherwise its later promises are "
+            "lost, so it cannot rejoin under this id: put a new replica in its place "
+            f"(`synod member replace {peer}`); if a majority was rolled back, see `synod recover --help`",
         )
 
     def _record(self, peer: ReplicaId, record: PeerDisk) -> None:

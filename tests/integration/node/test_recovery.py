@@ -311,6 +311,7 @@ async def test_a_wiped_disk_is_refused_under_its_old_id(tmp_path):
         assert isinstance(failure, WrongIdentity)
         assert failure.exit_status == EXIT_IDENTITY
         assert "cannot rejoin under this id" in str(failure)
+        assert "still exists, start it on that one" in str(failure)
         assert not wiped.disk.storage.log.admitted
         async with await cluster.session() as session:
             assert await session.get(b"key") == b"value"
