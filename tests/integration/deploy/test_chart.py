@@ -445,6 +445,40 @@ async def test_install_upgrade_and_uninstall_keep_the_data_and_the_secrets(tmp_p
 
 @needs_kubernetes
 @pytest.mark.timeout(900)
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_a_founder_that_has_served_never_bootstraps_again(tmp_path, replicas):
+    async with restricted_namespace(tmp_path) as kubectl:
+        shell = Shell(tmp_path / "operator", kubectl.kube.kubeconfig)
+        shell(f"kubectl config set-context --current --namespace {NAMESPACE}")
+        release = f"synod deploy/helm/synod --set {IMAGE},replicas={replicas}"
+
+        def bootstrapping():
+            flags = shell.get("configmaps")["ConfigMap/synod-members"]["data"]
+            return [pod for pod in range(replicas) if "--bootstrap" in flags[f"synod-{pod}.serve"]]
+
+        async def make_the_first_pod_ready():
+            async def exists():
+                return "Pod/synod-0" in shell.get("pods")
+
+            await wait_for(exists, "the first pod")
+            ready = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
+            shell(f"kubectl patch pod synod-0 --subresource status --patch '{ready}'")
+
+        shell(f"helm install {release},paused=true")
+        await make_the_first_pod_ready()  # a paused pod has no probe, and no data
+        shell(f"helm upgrade {release}")
+        assert bootstrapping() == list(range(replicas))
+        shell("kubectl delete pod synod-0 --ignore-not-found")
+        await make_the_first_pod_ready()
+        shell(f"helm upgrade {release}")
+        assert bootstrapping() == list(range(1, replicas))
+        shell("helm uninstall synod --wait --cascade foreground")
+        shell(f"helm install {release}")
+        assert bootstrapping() == list(range(1, replicas))
+
+
+@needs_kubernetes
+@pytest.mark.timeout(900)
 async def test_an_upgraded_release_takes_the_new_values_and_its_ca_survives_the_kubernetes_cluster(tmp_path):
     async with restricted_namespace(tmp_path) as kubectl:
         shell = Shell(tmp_path / "operator", kubectl.kube.kubeconfig)
