@@ -68,11 +68,11 @@ FROM ${BASE}
 ARG EXTRAS
 RUN command -v tc >/dev/null || ! echo ",$EXTRAS," | grep -q ,load, \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
-# A new volume takes its owner and mode from the directory on which it is mounted. Any uid may use /data and /artifacts,
-# as OpenShift and `docker run --user` need. /certs and /servers are for compose.tls.yaml.
+# A new volume takes its owner and mode from the directory on which it is mounted. Any uid may use /data, /artifacts
+# and /markers, as OpenShift and `docker run --user` need. /certs and /servers are for compose.tls.yaml.
 RUN groupadd --system --gid 10001 synod \
     && useradd --system --uid 10001 --gid synod --home-dir /data --shell /usr/sbin/nologin synod \
-    && install -d -o synod -g synod -m 1777 /data /artifacts \
+    && install -d -o synod -g synod -m 1777 /data /artifacts /markers \
     && install -d -o synod -g synod -m 0755 /certs \
     && for name in replica-1 replica-2 replica-3 console backup; do \
         install -d -o synod -g synod -m 0750 /servers/$name; \

@@ -12,7 +12,7 @@
 # There is neither TLS nor a password: ports are published on the loopback address only. compose.tls.yaml adds TLS.
 # Add it before you enable authentication, because clients in containers send no credentials without it.
 #
-# Never delete just one data volume: a replica without its data has forgotten what it promised, and its peers refuse it.
+# Never delete just one data volume: a replica without its data has forgotten what it promised, and does not start.
 # docs/how-to/docker.md shows how to replace a lost volume, upgrade, and add teams or an application.
 
 x-synod: &synod
@@ -32,7 +32,7 @@ x-settings: &settings
   <<: *endpoints
   SYNOD_CLUSTER: compose
   SYNOD_DATA: /data/replica
-  SYNOD_BOOTSTRAP: "true" # an empty volume is formatted; existing data is kept
+  SYNOD_BOOTSTRAP: "true" # only the first start formats an empty volume: see SYNOD_BOOTSTRAP_MARKER
   SYNOD_INITIAL_IDS: "true" # a replacement for a lost volume has its id in its own volume
   SYNOD_MEMBERS: "1=replica-1:7101/replica-1:7001,2=replica-2:7101/replica-2:7001,3=replica-3:7101/replica-3:7001"
   # Containers connect to port 7001, and are given those addresses. The host's clients arrive at 7002, and get these.
@@ -57,19 +57,19 @@ services:
       dockerfile: deploy/Dockerfile
       args:
         BASE: ${SYNOD_BASE:-python:3.14-slim-bookworm}
-    environment: {<<: *settings, SYNOD_REPLICA: "1"}
+    environment: {<<: *settings, SYNOD_REPLICA: "1", SYNOD_BOOTSTRAP_MARKER: /markers/replica-1}
     ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7002"]
-    volumes: ["data-1:/data"]
+    volumes: ["data-1:/data", "markers:/markers"]
   replica-2:
     <<: *synod
-    environment: {<<: *settings, SYNOD_REPLICA: "2"}
+    environment: {<<: *settings, SYNOD_REPLICA: "2", SYNOD_BOOTSTRAP_MARKER: /markers/replica-2}
     ports: ["127.0.0.1:${REPLICA_2_PORT:-7002}:7002"]
-    volumes: ["data-2:/data"]
+    volumes: ["data-2:/data", "markers:/markers"]
   replica-3:
     <<: *synod
-    environment: {<<: *settings, SYNOD_REPLICA: "3"}
+    environment: {<<: *settings, SYNOD_REPLICA: "3", SYNOD_BOOTSTRAP_MARKER: /markers/replica-3}
     ports: ["127.0.0.1:${REPLICA_3_PORT:-7003}:7002"]
-    volumes: ["data-3:/data"]
+    volumes: ["data-3:/data", "markers:/markers"]
 
   console:
     <<: *synod
@@ -116,6 +116,7 @@ volumes:
   data-1:
   data-2:
   data-3:
+  markers: # which replicas have had data
   artifacts:
   console:
   backups:

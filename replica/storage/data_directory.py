@@ -279,7 +279,7 @@ def read_identity(path: Path) -> Identity:
         content = (path / "FORMAT").read_bytes()
     except (FileNotFoundError, NotADirectoryError):
         state = "does not exist" if not path.exists() else "is not a data directory (it has no file FORMAT)"
-        raise NotFormatted(f"{path}: {state}; format it first, once, for this replica") from None
+        raise NotFormatted(f"{path}: {state}") from None
     try:
         # Check the version first: a later format may have changed everything else.
         version = msgspec.json.decode(content, type=dict[str, object]).get("format")

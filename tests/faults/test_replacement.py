@@ -68,7 +68,7 @@ def test_a_replica_that_was_down_during_log_truncation_catches_up_by_snapshot(cl
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.replica_failure("format it first|is on record here with disk")
+@pytest.mark.replica_failure("is not mounted|is on record here with disk")
 @pytest.mark.heavy
 def test_a_wiped_disk_is_refused_under_its_old_id_and_replaced_with_one_call(cluster: Cluster) -> None:
     victim = follower(cluster)
@@ -78,7 +78,7 @@ def test_a_wiped_disk_is_refused_under_its_old_id_and_replaced_with_one_call(clu
         cluster.kill(victim)
         shutil.rmtree(cluster.folder.resolve() / f"replica-{victim}" / "data")
 
-        with pytest.raises(ClusterError, match="does not exist; format it first"):
+        with pytest.raises(ClusterError, match=r"does not exist\. If its volume is not mounted"):
             cluster.start(victim)
 
         layout.formatted = False  # reformatting under the old id is rejected too

@@ -133,7 +133,7 @@ def test_sync_ends_neither_a_live_run_nor_one_that_looks_the_same(hosts):
     assert login.sync("--assume-dead", login.home / "spool") == [("uploaded", "FAILED", 10)]
 
 
-@pytest.mark.replica_failure("format it first")
+@pytest.mark.replica_failure("is not mounted")
 def test_serve_warns(hosts, tmp_path):
     config = tmp_path / "replica.toml"
     config.write_text(

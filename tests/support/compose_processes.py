@@ -99,6 +99,7 @@ class ComposeProcesses:
             name: re.sub(r"[\w.-]+:\d{4}", own_address, value)
             .replace("/data", self.volume(service))
             .replace("/artifacts", self.volume("artifacts"))
+            .replace("/markers", self.volume("markers"))
             for name, value in self._services[service]["environment"].items()
         }
         return variables | {"SYNOD_PROTOCOL_OPTIONS": ",".join(BUSY_MACHINE_OPTIONS)}

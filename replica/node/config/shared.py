@@ -14,7 +14,7 @@ from .memory import lowered_limits
 
 _PER_REPLICA: Final = frozenset({
     "cluster", "replica", "data", "region", "zone", "members", "listen", "advertise", "protocol", "console",
-    "listeners", "bootstrap", "join",
+    "listeners", "bootstrap", "bootstrap_marker", "join",
 })  # fmt: skip
 
 _FILES: Final = frozenset({"security.tokens", "security.oidc.authority"})

@@ -22,7 +22,7 @@ from replica.node.telemetry.logs import Logger, configure_standard_logging, make
 RELOADED: Final = ("log", "snapshot", "compaction", "integrity", "members")
 """The fields that take effect without a restart."""
 
-STARTUP_ONLY: Final = frozenset({"bootstrap", "join"})
+STARTUP_ONLY: Final = frozenset({"bootstrap", "bootstrap_marker", "join"})
 """Fields that have no meaning after startup."""
 
 OTHERS_MAY_READ: Final = 0o077

@@ -98,6 +98,11 @@ def service() -> configparser.SectionProxy:
     return unit["Service"]
 
 
+def test_the_unit_keeps_a_bootstrap_marker_outside_the_data_directory() -> None:
+    assert service()["Environment"] == "SYNOD_BOOTSTRAP_MARKER=/var/lib/synod-markers/%i"
+    assert service()["StateDirectory"].split() == ["synod", "synod-markers"]
+
+
 def test_the_unit_restarts_a_replica_unless_a_restart_cannot_help() -> None:
     in_vain = {
         errors.EXIT_BAD_CONFIGURATION,

@@ -80,10 +80,10 @@ def test_another_protocol_than_that_of_the_epoch_is_refused(tmp_path):
 
 
 def test_a_directory_that_does_not_exist_or_is_empty_is_not_formatted(tmp_path):
-    for path in (tmp_path / "nowhere", tmp_path):
+    for path, state in ((tmp_path / "nowhere", "does not exist"), (tmp_path, "is not a data directory")):
         with pytest.raises(NotFormatted) as error:
             open_directory(path)
-        assert "format it first" in one_line_about(error, path)
+        assert state in one_line_about(error, path)
 
 
 def test_formatting_twice_is_refused_and_changes_nothing(tmp_path):

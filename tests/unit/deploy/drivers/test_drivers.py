@@ -134,6 +134,16 @@ def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> No
     assert all(service["profiles"] in (["observe"], ["backup"]) for service in optional)
 
 
+def test_the_plain_compose_file_keeps_each_bootstrap_marker_outside_the_data_volume() -> None:
+    found = plain_compose_file()
+    assert "markers" in found["volumes"]
+    assert "-m 1777 /data /artifacts /markers" in (PROJECT / "deploy" / "Dockerfile").read_text()
+    for name in ("replica-1", "replica-2", "replica-3"):
+        service = found["services"][name]
+        assert load_config(None, environment=service["environment"]).bootstrap_marker == f"/markers/{name}"
+        assert "markers:/markers" in service["volumes"]
+
+
 def test_a_subnet_in_use_is_skipped() -> None:
     first = free_subnet("5eed" * 8, ())
     second = free_subnet("5eed" * 8, {first})
