@@ -166,7 +166,11 @@ def takeover(*, url: str) -> None:
 @ref_argument
 @store_options
 def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
-    """End a run as CANCELED. Its process goes on, but can neither reclaim the run nor publish its outputs."""
+    """End a run as CANCELED.
+
+    This does not stop its process. What that logs is still stored, also new versions of models, but it can no longer
+    move an alias, complete the run, or publish what it has declared with run.output.
+    """
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = metadata.cancel(require_unique(metadata, ref, find_ref(metadata, ref, prefer_run=True)))
     click.echo(json_text(to_builtins(found)) if as_json else printable(f"{found.label} is {found.state}"))

@@ -52,6 +52,7 @@ def join_as_guest(metadata: Metadata, execution: Execution, config: RunConfig, s
             prefix=backend.keys.prefix.decode(),
             actor=backend.db.actor,
             guest_of=attempts[-1].key if attempts else "",
+            from_guest=True,
         )
         header = bind_run(backend, header, execution, turn=fence)
         role = Participant(RunHandle(header, config, socket.gethostname(), ""), execution, is_guest=True)

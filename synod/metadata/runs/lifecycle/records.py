@@ -160,6 +160,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """In a guest: the key of the run's last attempt when it joined, among whose files its own are placed."""
     cluster: str = ""
     """The id of the cluster that was chosen at ``url``, if one was. No other that listens there later gets the run."""
+    from_guest: bool = False
+    """The log is that of a guest, such as an evaluation, and not of the run's own job."""
 
     @property
     def ref(self) -> int | str:

@@ -59,8 +59,9 @@ class StoredRuns:
         return sorted(sort_outputs(files), key=lambda each: natural_key(each.name or ""))
 
     async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:
-        """End a run as ``CANCELED``. Its process keeps running, but can neither reclaim it nor publish outputs.
+        """End a run as ``CANCELED``. Its process keeps running, and what that logs is still stored.
 
+        The process can no longer move an alias with ``log_model``, complete the run, or publish declared outputs.
         Raises `WrongState` unless it is an unfinished run.
         """
         error = redact_urls(storable_text(reason))[:ERROR_CHARACTERS_MAX]

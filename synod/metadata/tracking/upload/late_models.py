@@ -1,7 +1,8 @@
 """Registers the files and models of a spool, which may arrive after newer ones or later changes of their aliases.
 
 A late model moves an alias unless a later `AliasChange` has arrived first. Versions are numbered on arrival, so it does
-become ``latest``. Both cases are reported. So is a protected alias, which only a maintainer's live run moves.
+become ``latest``. Both cases are reported. So is a protected alias, which only a maintainer's live run moves, and an
+alias that a job names after its run was cancelled.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from synod.metadata.assets.references import LATEST
 from synod.metadata.backend import Backend
 from synod.metadata.legacy.guesses import guess_alias_change
 from synod.metadata.model import (
+    CANCELED,
     FILE_TYPE,
     MODEL_TYPE,
     PUBLISHED,
@@ -31,6 +33,7 @@ from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
 from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.states import require_owned_run
 from synod.metadata.runs.scores.later_values import move_notes
 from synod.metadata.runs.scores.retention import awaits_score, find_best
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
@@ -98,7 +101,10 @@ class OutputRegistrar:
             newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
-        refusals = await self._check_protected(backend, txn, record, aliases)
+        if aliases and await _follows_cancellation(backend, txn, header, record):
+            refusals = dict.fromkeys(aliases, "its run was cancelled")
+        else:
+            refusals = await self._check_protected(backend, txn, record, aliases)
         aliases = [alias for alias in aliases if alias not in refusals]
         self._uncommitted = {}
         is_version = record.model
@@ -228,6 +234,14 @@ def attempt_keys(backend: Backend, header: Header) -> list[bytes]:
     if header.guest_of:
         return [backend.keys.attempt(header.id, header.guest_of)]
     return [backend.keys.attempt(header.id, header.key)] if header.turn else []
+
+
+async def _follows_cancellation(backend: Backend, txn: TransactionBuilder, header: Header, record: LoggedFile) -> bool:
+    """Return True if a run's own job has logged a model after the run was cancelled, which does not stop a process."""
+    if header.from_guest:
+        return False
+    run = await require_owned_run(backend, txn, header)
+    return run.state == CANCELED and record.time_ms > run.update_time_ms
 
 
 async def _is_best(

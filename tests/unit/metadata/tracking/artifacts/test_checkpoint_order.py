@@ -169,6 +169,20 @@ def test_a_late_spool_does_not_undo_a_later_change_of_an_alias(job, start, tmp_p
     assert ["net@latest" in each and "net@3" in each for each in latest] == [True] * (change == "log")
 
 
+@pytest.mark.parametrize("key", [None, 17])
+def test_a_process_moves_no_alias_once_its_run_is_cancelled(job, tmp_path, key, caplog):  # noqa: F811
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    run = job.start(key=key)
+    run.log_model(weights, "net", aliases="prod")
+    job.md.cancel(run.id)
+    next_millisecond()
+    assert run.log_model(weights, "net", aliases="prod").name == "net@2"
+    assert job.md.resolve("net@prod").name == "net@1"
+    assert "its run was cancelled, so the alias stays" in caplog.text
+    synod.get_run(run.id, endpoints=job.store.url, prefix=job.prefix).log_model(weights, "net", aliases="prod")
+    assert job.md.resolve("net@prod").name == "net@3"
+
+
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
 def test_an_alias_ends_at_the_model_that_was_logged_last(job, start, tmp_path, order):  # noqa: F811
     for node in range(2):
