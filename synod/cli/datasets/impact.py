@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 SHOWN_MAX: Final = 20
 
 SCOPE: Final = (
-    "Note: a run is found only if it recorded its data with log_input. With MLflow's client, the data set must be "
-    "named NAME@VERSION."
+    "Note: a run is found only if it gave log_input the version, or a file or frame with the same digest. With "
+    "MLflow's client, the data set must be named NAME@VERSION."
 )
 
 

@@ -22,6 +22,9 @@ PUBLISHED_IN_TAG: Final = RESERVED + "published_in"
 PUBLISHED_TYPES: Final = (RESERVED + "dataset", MODEL_TYPE)
 """The types of the versions that get that tag."""
 
+DIGESTED_PREFIX: Final = "input:"
+"""Begins the external id of the artifact that stands for a file or a frame which a run has read."""
+
 
 class EnclosingRun(NamedTuple):
     """A run inside which something is published."""
@@ -50,6 +53,8 @@ def is_named_data(obj: AnyObject) -> bool:
 
 def input_key(artifact: Artifact) -> str:
     """Return the text by which a record names an input. A model's name is left out, because it can change."""
+    if artifact.type == DATASET_REFERENCE_TYPE and (artifact.external_id or "").startswith(DIGESTED_PREFIX):
+        return artifact.digest  # a name such as ``train.csv`` identifies nothing
     if is_named_data(artifact) and artifact.name:
         return artifact.name
     return f"{artifact.type}:{artifact.version}:{artifact.create_time_ms}:{artifact.digest[-16:]}"

@@ -1,7 +1,8 @@
 """Impact analysis: the runs and models downstream of a version, apart from those of its repaired successors.
 
 It reads the version's downstream lineage, and adds the uses that no stored edge shows: a run's parent and children, the
-records of deleted runs, and what MLflow's client logged by name. `impact_paths` then decides which objects count.
+records of deleted runs, files and frames with a version's digest, and what MLflow's client logged by name.
+`impact_paths` then decides which objects count.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from synod.metadata.model import (
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.model.results import NODES_MAX, Lineage
 from synod.metadata.objects.input_records import (
+    DIGESTED_PREFIX,
     OF_CHILD,
     PUBLISHED_IN_TAG,
     PUBLISHED_TYPES,
@@ -98,6 +100,7 @@ class ImpactReader:
         the records that a deleted run has left. Using only its annotations or splits counts too, unless they were used
         with another version of the data. So does a data set that MLflow's client logged under the version's name, such
         as ``iris@1.0.0``, and the logged model from which it was registered. MLflow's copies of a model version use it.
+        A file or a frame that a run has logged as its input stands for the versions that have its digest.
 
         Raises:
             InvalidValue: it is not an artifact.
@@ -144,7 +147,9 @@ class ImpactReader:
         """Return the downstream lineage with the uses that it omits, and the store's types."""
         walk = partial(self._walker.lineage, direction="down", hops=NODES_MAX)
         graph = await walk(ref, at=at, nodes_max=nodes_max)
-        types = await self._backend.types.types_at(graph.revision, None)
+        types, digested = await asyncio.gather(
+            self._backend.types.types_at(graph.revision, None), self._read_digested(graph.revision)
+        )
         nodes, edges, cut = dict(graph.nodes), list(graph.edges), set(graph.cut)
 
         async def attach(edge: Edge) -> None:
@@ -164,11 +169,22 @@ class ImpactReader:
         visited: set[int] = set()
         while sources := [each for each in nodes.values() if each.id not in visited]:
             visited.update(nodes)
-            found = await map_concurrently(partial(self._read_implied, graph, types), sources, EDGE_BATCH)
+            found = await map_concurrently(partial(self._read_implied, graph, types, digested), sources, EDGE_BATCH)
             await map_concurrently(attach, [edge for implied in found for edge in implied], EDGE_BATCH)
         return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut)), types
 
-    async def _read_implied(self, graph: Lineage, types: list[TypeDef], node: AnyObject) -> list[Edge]:
+    async def _read_digested(self, revision: int) -> dict[str, list[int]]:
+        """Return the ids of the files and frames that runs have logged as inputs, by digest, which has no index."""
+        items = await self._backend.db.read_prefix(self._backend.keys.external(DIGESTED_PREFIX), revision)
+        found: dict[str, list[int]] = {}
+        for each in await self._backend.reader.read_stored([int(item.value) for item in items], revision):
+            if isinstance(each, Artifact) and each.type == DATASET_REFERENCE_TYPE and each.digest:
+                found.setdefault(each.digest, []).append(each.id)
+        return found
+
+    async def _read_implied(
+        self, graph: Lineage, types: list[TypeDef], digested: dict[str, list[int]], node: AnyObject
+    ) -> list[Edge]:
         """Return edges to what depends on an object outside the lineage. `space.provenance` mirrors these paths."""
         if isinstance(node, Execution):
             return await self._read_relatives(node, types, graph.revision)
@@ -177,7 +193,8 @@ class ImpactReader:
         by_mlflow, recorded = await asyncio.gather(
             self._read_mlflow_uses(node, types, graph.revision), self._read_recorded_uses(node, types, graph.revision)
         )
-        return [Edge(source=node.id, target=each, kind="dependency") for each in by_mlflow] + recorded
+        by_digest = digested.get(node.digest, []) if is_data_version(node) else []
+        return [Edge(source=node.id, target=each, kind="dependency") for each in by_mlflow + by_digest] + recorded
 
     async def _read_relatives(self, run: Execution, types: list[TypeDef], revision: int) -> list[Edge]:
         """Return edges to a run's children, its parent, and the versions that were published inside it."""
@@ -193,12 +210,14 @@ class ImpactReader:
 
     async def _read_recorded_uses(self, artifact: Artifact, types: list[TypeDef], revision: int) -> list[Edge]:
         """Return edges to the objects that a deleted run had linked to an artifact."""
-        key, keys = input_key(artifact), self._backend.keys
-        lookups: list[tuple[int, str, EdgeKind]] = [
-            (each.number, key, "dependency") for each in types if each.kind != "context"
+        lookups: list[tuple[int, str, EdgeKind]] = []
+        for key in filter(None, (input_key(artifact), artifact.digest if is_data_version(artifact) else "")):
+            lookups += [(each.number, key, "dependency") for each in types if each.kind != "context"]
+            lookups += [(each.number, key + OF_CHILD, TO_PARENT) for each in types if each.kind == "execution"]
+        prefixes = [
+            self._backend.keys.tagged_with(number, input_tag(value.removesuffix(OF_CHILD)), value)
+            for number, value, _ in lookups
         ]
-        lookups += [(each.number, key + OF_CHILD, TO_PARENT) for each in types if each.kind == "execution"]
-        prefixes = [keys.tagged_with(number, input_tag(key), value) for number, value, _ in lookups]
         return [
             Edge(source=artifact.id, target=entry_owner(item.key), kind=kind, role=DELETED_RUN)
             for (_, _, kind), items in zip(

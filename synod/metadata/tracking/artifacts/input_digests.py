@@ -13,6 +13,7 @@ from replica.extras import extra
 from synod.filestore.errors import ContentError
 from synod.metadata.model.arguments import storable_text
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.input_records import DIGESTED_PREFIX
 from synod.metadata.tracking.spooling.records import DataReference
 
 
@@ -41,7 +42,7 @@ def reference_fields(reference: DataReference) -> dict[str, Any]:
         custom = {"source_type": "local", "source": json.dumps({"uri": reference.path}), "path": reference.path}
     return {
         "name": reference.name,
-        "external_id": f"input:{identity[:32]}",
+        "external_id": DIGESTED_PREFIX + identity[:32],
         "digest": reference.digest,
         "custom": custom,
     }

@@ -71,6 +71,20 @@ def test_a_data_set_of_mlflow_with_the_name_of_a_version_stands_for_it(md, train
     assert [(each.name, each.via) for each in md.impact(new).models] == [("tuned@1", ("features@1.0.0",))]
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_file_or_a_frame_with_the_bytes_of_a_version_stands_for_it(md, train, tmp_path, is_deleted):
+    (table := tmp_path / "table.csv").write_text("id,city\n1,Romme\n")
+    old = md.publish(md.draft("dataset", "d", data=table))
+    train("net", table)
+    table.write_text("id,city\n1,Rome\n")
+    train("other", table)
+    publish(md, "dataset", "features", [old], size=[3, 4])
+    train("tuned", {"id": [1, 2], "size": [3, 4]})
+    for run in md.find("Train").items if is_deleted else ():
+        md.delete(run)
+    assert [each.name for each in md.impact(old).models] == ["tuned@1", "net@1"]
+
+
 def test_the_evaluation_of_a_logged_model_is_a_use_of_its_version(md, train):
     md.store.call(lambda store: md._inner(store).backend.types.define_built_in("synod.logged_model"))
     logged = md.put_artifact("synod.logged_model")

@@ -107,7 +107,7 @@ def test_a_model_without_provenance_is_named(md, train, monkeypatch):
     monkeypatch.setattr("synod.cli.datasets.impact.open_metadata", lambda *_, **__: nullcontext(md))
     said = CliRunner().invoke(main, ["data", "impact", "claims@1.0.0"]).output
     assert "No run or model is known to have used claims@1.0.0" in said
-    assert "only if it recorded its data" in said
+    assert "only if it gave log_input the version" in said
     assert "the model fraud@1 has no run" in said
 
 
