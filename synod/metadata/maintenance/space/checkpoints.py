@@ -18,8 +18,8 @@ from synod.metadata.legacy.guesses import guess_output_orders, guess_restored_ou
 from synod.metadata.legacy.stray_values import read_stray_values
 from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, PURGED, Artifact, Best, asset_name_of
 from synod.metadata.model.errors import InvalidValue, logger
-from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
-from synod.metadata.runs.attempts.records import read_attempts, with_creator
+from synod.metadata.runs.attempts.cut_off import NEXT_STEP_PROPERTY, is_cut_off, split_cut_off
+from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, with_creator
 from synod.metadata.runs.scores.ordering import describe_scoring
 from synod.metadata.runs.scores.retention import awaits_score, find_best, saved_keep_best
 from synod.metadata.runs.scores.version_metrics import VersionMetrics
@@ -52,16 +52,17 @@ async def select_pruned(backend: Backend, run: int, retention: Retention, revisi
         outputs = [output for output in outputs if output.asset]
     if len(outputs) <= (0 if purge_cut_off else keep):
         return []
-    current, cut_off = await _read_cut_off(backend, run, outputs, revision)
+    outputs, attempts = await _read_places(backend, run, outputs, revision)
+    current, cut_off = split_cut_off(outputs, attempts, or_doubtful=True)
     ids = await read_superseded(backend, run, current, retention, revision)
     for own in cut_off.values():
         if purge_cut_off:
             # Without a pattern, a file that the run has only once, such as a report, is not known to be a checkpoint.
             repeated = {each.id for series in _series(outputs, pattern) if pattern or series[1:] for each in series}
-            ids += [output.id for output in own if output.id in repeated]
-        else:
-            with suppress(InvalidValue):  # another training, which has not logged the metric, keeps all
-                ids += await read_superseded(backend, run, own, retention, revision)
+            ids += [output.id for output in own if output.id in repeated and is_cut_off(output, attempts)]
+        kept = split_cut_off(own, attempts)[0] if purge_cut_off else own
+        with suppress(InvalidValue):  # another training, which has not logged the metric, keeps all
+            ids += await read_superseded(backend, run, kept, retention, revision)
     return ids
 
 
@@ -81,13 +82,13 @@ async def without_cut_off(backend: Backend, run: int, outputs: list[Artifact], r
     starts = {output.position and output.position.attempt_ms for output in outputs if output.state != PURGED}
     if len(starts) < 2:  # they are all the last attempt's
         return outputs
-    return (await _read_cut_off(backend, run, outputs, revision))[0]
+    return split_cut_off(*await _read_places(backend, run, outputs, revision), or_doubtful=True)[0]
 
 
-async def _read_cut_off(
+async def _read_places(
     backend: Backend, run: int, outputs: list[Artifact], revision: int
-) -> tuple[list[Artifact], dict[str, list[Artifact]]]:
-    """Like `split_cut_off`. A version from MLflow's API stores no step, so it gets the one that readers derive."""
+) -> tuple[list[Artifact], list[StoredAttempt]]:
+    """Return the arguments of `split_cut_off`. A version from MLflow's API gets the step that readers derive."""
     attempts = with_creator(await read_attempts(backend, run, revision), 0)
     registered = [each for each in outputs if each.asset and each.state != PURGED and DETAILS_PROPERTY in each.custom]
     if registered and len(attempts) > 1:
@@ -97,7 +98,7 @@ async def _read_cut_off(
     if ahead and len(attempts) > 1:  # a process that was killed has left its last notes in the archive
         noted = {each.id: each.custom for each in await VersionMetrics(backend).as_recorded(ahead, revision)}
         outputs = [replace(each, custom=noted.get(each.id, each.custom)) for each in outputs]
-    return split_cut_off(outputs, attempts)
+    return outputs, attempts
 
 
 async def read_superseded(

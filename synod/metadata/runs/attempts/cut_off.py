@@ -64,24 +64,23 @@ def find_owner(output: Artifact, attempts: Sequence[StoredAttempt]) -> StoredAtt
     return started[-1] if started else next(attempt for attempt in attempts if attempt.id == CREATOR)
 
 
-def is_cut_off(output: Artifact, attempts: Sequence[StoredAttempt]) -> bool:
+def is_cut_off(output: Artifact, attempts: Sequence[StoredAttempt], *, or_doubtful: bool = False) -> bool:
     """Return True if a later attempt has started over, or has resumed below the output's step.
 
     A version *at* that step stays: it is the checkpoint from which Lightning resumes. Nothing is known about an output
     without a step, such as a file, so only ``step=0`` cuts it off.
+
+    A resume counts as the curves do, because it hides their points. Curves may count epochs while versions count
+    batches, and the version of batch 300 and epoch 2 then survives a resume at step 3. It also survives one at step
+    200, but is *doubtful*: a step so far beyond the curves may count batches. Only retention asks for those, to keep
+    them.
     """
     owner = find_owner(output, attempts)
     later = [each for each in attempts if each.order > owner.order and not have_diverged(owner, each)]
-    return any(_cuts_off(attempt, output) for attempt in later)
+    return any(_cuts_off(attempt, output, or_doubtful=or_doubtful) for attempt in later)
 
 
-def _cuts_off(resume: StoredAttempt, output: Artifact) -> bool:
-    """Compare a resume's step with an output's, in the unit of the resume.
-
-    Curves may count epochs while versions count batches. A resume within the curves counts as they do, so the version
-    of batch 300 and epoch 2 survives one at step 3. A resume at step 200 lies beyond them, counts batches, and cuts it
-    off.
-    """
+def _cuts_off(resume: StoredAttempt, output: Artifact, *, or_doubtful: bool) -> bool:
     if not resume.step:
         return resume.step == 0
     step, next_step = output.custom.get(CURVE_STEP_PROPERTY), output.custom.get(NEXT_STEP_PROPERTY)
@@ -90,13 +89,14 @@ def _cuts_off(resume: StoredAttempt, output: Artifact) -> bool:
     step = stated_step(output) if output.asset else None
     if step is None:
         return False
-    if type(next_step) is int and resume.gap is not None and may_count_batches(step, next_step):
+    by_own_step = or_doubtful and resume.gap is None
+    if type(next_step) is int and not by_own_step and may_count_batches(step, next_step):
         step = min(step, next_step)
     return step > resume.step
 
 
 def split_cut_off(
-    outputs: Iterable[Artifact], attempts: Sequence[StoredAttempt]
+    outputs: Iterable[Artifact], attempts: Sequence[StoredAttempt], *, or_doubtful: bool = False
 ) -> tuple[list[Artifact], dict[str, list[Artifact]]]:
     """Return the outputs that the run's curves lead to, and those that are cut off, by the id of their attempt."""
     if len(attempts) < 2:
@@ -104,7 +104,7 @@ def split_cut_off(
     current: list[Artifact] = []
     cut_off: dict[str, list[Artifact]] = {}
     for output in outputs:
-        if is_cut_off(output, attempts):
+        if is_cut_off(output, attempts, or_doubtful=or_doubtful):
             cut_off.setdefault(find_owner(output, attempts).id, []).append(output)
         else:
             current.append(output)

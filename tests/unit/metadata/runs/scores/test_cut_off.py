@@ -22,9 +22,15 @@ def play(store, calls, weights, *, offline=False):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("body", ["val e, save 100*e+100", "given 100*e+100, val e"])
-@pytest.mark.parametrize(("step", "cut_off"), [(4, []), (400, []), (300, [3]), (100, [1, 2, 3])])
-def test_a_resume_cuts_off_in_its_own_unit_also_in_a_copy(job, tmp_path, body, step, cut_off):
+@pytest.mark.parametrize(
+    ("body", "step", "cut_off"),
+    [
+        *((body, step, []) for body in ("val e, save 100*e+100", "given 100*e+100, val e") for step in (4, 100)),
+        ("val e, save 100*e+100", 1, [1, 2, 3]),
+        ("given 100*e+100, val e", 1, [2, 3]),  # the save of epoch 1 is at step 1, and not above it
+    ],
+)
+def test_a_resume_cuts_off_in_the_unit_of_the_curves_also_in_a_copy(job, tmp_path, body, step, cut_off):
     md = play(job.store, requeued(body, step=step, first=6), tmp_path / "weights")
     md.backup(tmp_path / "backup")
     job.md.restore(tmp_path / "backup")
@@ -39,6 +45,20 @@ def test_a_rollback_between_two_rare_points_cuts_off_the_later_versions(job, tmp
     calls = [Call("train", first), *(Call("save", first + step) for step in (20, 40, 60)), Call("train", first + 100)]
     md = play(job.store, [*calls, Call("resume", first + 20)], tmp_path / "weights", offline=offline)
     assert [each.step - first for each in md.model_versions("net") if each.is_cut_off] == [40, 60]
+
+
+def test_a_resume_far_beyond_rare_epochs_neither_demotes_nor_purges_their_best_version(job, save):
+    run = job.start(step=0)
+    for epoch in range(9):
+        if epoch % 5 == 0:
+            run.log({"val": epoch}, step=epoch)
+        save(run, epoch, step=100 * epoch + 100, metrics={"loss": abs(epoch - 7)})
+    run.finish(PREEMPTED)
+    with job.start(step=9) as run:
+        save(run, 9, step=1000, metrics={"loss": 2})
+    job.md.prune(job.run, 99, pattern="net", purge_cut_off=True)
+    versions = job.md.model_versions("net", order_by="metrics.loss")
+    assert (versions[0].step, len(versions)) == (800, 10)
 
 
 @pytest.mark.heavy
@@ -60,4 +80,6 @@ def test_a_rollback_cuts_off_the_same_versions_in_any_order_of_syncs(job, save, 
     run.finish(PREEMPTED)
     job.start(step=step).finish()
     assert not job.sync()
-    assert [each.is_cut_off for each in job.md.model_versions("net")] == [False, False, True, True]
+    assert [each.is_cut_off for each in job.md.model_versions("net")] == [False, False, step == 2, step == 2]
+    job.md.prune(job.run, 1, pattern="net")
+    assert [each.step for each in job.md.model_versions("net")] == [200, 400]
