@@ -328,6 +328,21 @@ def test_an_offline_branch_forks_a_complete_offline_training_in_any_order(job, n
     assert (fork.state, losses(job, fork), job.md.metric_names(fork)) == ("COMPLETE", [2], ["accuracy", "loss"])
 
 
+@pytest.mark.parametrize("is_complete", [False, True])
+@pytest.mark.usefixtures("late_launches")
+def test_the_spool_of_a_rank_goes_where_that_of_its_rank_0_went(job, new_tracker, is_complete):
+    source = train(new_tracker(key=None), None if is_complete else PREEMPTED)
+    first, second = branch(new_tracker(key=None, offline=True), source.identity), new_tracker(key=None, offline=True)
+    second.rank, second.identity = 1, first.identity
+    second.run.log({"memory": 1.0}, step=1)
+    second.finish()
+    first.end_training()
+    first.finish()
+    assert not job.sync()
+    names = [job.md.metric_names(run) for run in (source.run.id, *job.md.forks(source.run.id))]
+    assert names == [["loss"]] * is_complete + [["loss", "memory"]]
+
+
 @pytest.fixture
 def late_launches(job, monkeypatch):
     """Every launch is later than every point."""

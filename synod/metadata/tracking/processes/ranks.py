@@ -15,9 +15,10 @@ from replica.client.errors import Indefinite, LeaseUnknown, Overloaded, StorageF
 from replica.ownership.process import process_age_s
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.model import COMPLETE, RUNNING, Execution
+from synod.metadata.model import COMPLETE, RUNNING, Execution, now_ms
 from synod.metadata.model.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
 from synod.metadata.runs.attempts.creation import record_spool
+from synod.metadata.runs.attempts.forks import read_forks
 from synod.metadata.runs.attempts.key_lookup import find_run, find_target
 from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, restarts_since
 from synod.metadata.runs.attempts.resume import already_complete
@@ -77,11 +78,12 @@ async def _wait_for_rank_0(backend: Backend, attempt: Attempt) -> bool:
 async def wait_to_join(backend: Backend, header: Header) -> Header:
     """Like `join_attempt`, but wait for rank 0 and the store. After a timeout, warn and return the header as it is."""
     pause_s, reason = POLL_FIRST_S, f"no answer from {header.url}"
+    renewals: dict[int, int] = {}
     try:
         async with asyncio.timeout(JOIN_TIMEOUT_S):
             while True:
                 try:
-                    return await join_attempt(backend, header)
+                    return await join_attempt(backend, header, renewals)
                 except (AttemptNotStarted, Unavailable, Indefinite, Overloaded, StorageFull) as error:
                     reason = error.reason
                 await asyncio.sleep(pause_s)
@@ -91,10 +93,11 @@ async def wait_to_join(backend: Backend, header: Header) -> Header:
         return header
 
 
-async def join_attempt(backend: Backend, header: Header, *, replay: bool = False) -> Header:
+async def join_attempt(backend: Backend, header: Header, renewals: dict[int, int], *, replay: bool = False) -> Header:
     """Return a rank's header with the run's id and its attempt's fencing token, which may be stale. Idempotent.
 
     Args:
+        renewals: the renewal of each lease that the caller's tries have seen first. It is updated.
         replay: the rank's process is gone, so its attempt need not be running.
 
     Raises:
@@ -108,11 +111,13 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
     )
-    run = (await find_target(backend, header, joining=True, replay=replay)).run
+    run, revision, *_ = await find_target(backend, header, joining=True, replay=replay)
     if run is None:
         raise not_started
     if not isinstance(run, Execution):
         raise InvalidValue(f"{run.label} is not an execution")
+    if replay:
+        run = await _follow_fork(backend, header, run, revision)
     prefix, claim_key = backend.keys.rank_claims(run.id, rank), partial(backend.keys.rank_claim, run.id, rank)
 
     async def claim(txn: TransactionBuilder) -> StoredAttempt:
@@ -124,7 +129,13 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
             if is_own or header.key == claims.get(claim_key(stored.key)):
                 return stored
         candidates = attempts if replay else _joinable(attempt, run, attempts)
-        if not replay and await _may_be_earlier_launch(backend, attempt, run.id, txn.revision):
+        if (
+            not replay
+            and candidates
+            and await _may_be_earlier_launch(
+                backend, attempt, run.id, txn.revision, last=candidates[-1], renewals=renewals
+            )
+        ):
             candidates = []
         unclaimed = [stored for stored in candidates if claim_key(stored.key) not in claims]
         chosen = _choose(attempt, unclaimed, replay=replay)
@@ -148,8 +159,31 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
 
 
-async def _may_be_earlier_launch(backend: Backend, attempt: Attempt, run: int, revision: int) -> bool:
-    """Return True if launches look alike, and the run's lease was last renewed before this process started."""
+async def _follow_fork(backend: Backend, header: Header, source: Execution, revision: int) -> Execution:
+    """Return the run that a spooled rank's rank 0 went to, which may have had to fork the run of their key."""
+    attempt = header.attempt
+    assert attempt is not None
+    if not isinstance(attempt.run, str) or await backend.db.get_key(backend.keys.spool(header.key), revision):
+        return source
+    forks = await backend.reader.objects_at(list(await read_forks(backend, [source], revision)), revision)
+    distances = [
+        (abs(stored.time_ms - attempt.time_ms), run)
+        for run in (source, *forks)
+        if forks and isinstance(run, Execution)
+        for stored in await read_attempts(backend, run.id, revision)
+        if same_launch(attempt.launch, stored.launch)
+    ]
+    return min(distances, key=lambda pair: pair[0], default=(0, source))[1]
+
+
+async def _may_be_earlier_launch(
+    backend: Backend, attempt: Attempt, run: int, revision: int, *, last: StoredAttempt, renewals: dict[int, int]
+) -> bool:
+    """Return True if launches look alike, and the run's lease may not have been renewed since this process started.
+
+    A new leader gives each lease its full time again. So the remaining time only confirms the clock of a rank 0 that
+    claims to have started later than this process. Any other has to renew its lease between two tries.
+    """
     if attempt.launch.unique or not attempt.launch.distributed:
         return False
     # Read with the attempts, because a later lease may be that of the next rank 0.
@@ -160,7 +194,10 @@ async def _may_be_earlier_launch(backend: Backend, attempt: Attempt, run: int, r
         lease = await backend.db.store.describe_lease(marker.lease)
     except LeaseUnknown:
         return True
-    return lease.remaining_ms is not None and lease.ttl_ms - lease.remaining_ms > process_age_s() * 1000
+    if renewals.setdefault(marker.lease, lease.renewal) != lease.renewal:
+        return False
+    silent_ms = 0 if lease.remaining_ms is None else lease.ttl_ms - lease.remaining_ms
+    return max(silent_ms, now_ms() - last.time_ms) > process_age_s() * 1000
 
 
 def _joinable(attempt: Attempt, run: Execution, attempts: list[StoredAttempt]) -> list[StoredAttempt]:

@@ -31,6 +31,7 @@ class Registration:
         self._run = run
         self._progress = progress
         self._verified = run.heartbeat is not None and run.header.id != 0
+        self._renewals: dict[int, int] = {}
 
     def reset(self) -> None:
         """Look for the run again at the next `register`."""
@@ -71,7 +72,9 @@ class Registration:
         """Create, resume or join the run, and learn its id. Returns False unless this call has taken ownership."""
         begin, heartbeat = self._run.header.begin, self._run.heartbeat
         if self._run.header.attempt is not None and self._run.header.attempt.launch.rank:
-            self._run.header = await join_attempt(self._run.backend, self._run.header, replay=self._run.replay)
+            self._run.header = await join_attempt(
+                self._run.backend, self._run.header, self._renewals, replay=self._run.replay
+            )
             return False
         assert begin is not None
         if not self._run.connected:

@@ -708,6 +708,24 @@ def test_a_rank_does_not_join_a_rank_0_that_was_silent_since_its_own_start(job, 
     assert job.values("own") == [2]
 
 
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_a_rank_does_not_take_an_election_for_a_heartbeat_of_rank_0(job, monkeypatch, is_alive):
+    async def describe(store, lease):
+        described = await describe_lease(store, lease)
+        if is_alive:
+            await store.renew_lease(lease)
+        return replace(described, remaining_ms=described.ttl_ms)  # a new leader gives each lease its full time
+
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    (first := job.start(step=0)).flush()
+    describe_lease = AsyncStore.describe_lease
+    monkeypatch.setattr(AsyncStore, "describe_lease", describe)
+    monkeypatch.setattr(ranks, "process_age_s", lambda: 0.0)
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", TIMEOUT_S if is_alive else 0.5)
+    monkeypatch.setenv("RANK", "1")
+    assert job.start(step=0).id == (first.id if is_alive else 0)
+
+
 def test_the_lease_of_the_next_rank_0_does_not_vouch_for_the_silent_one(job, monkeypatch):
     async def read_before_the_restart(*arguments):
         stored = await read_attempts(*arguments)
