@@ -277,7 +277,7 @@ class Shard(Samples):
             self._epoch = multiprocessing.RawValue(ctypes.c_uint32, self._epoch)
 
     def __len__(self) -> int:
-        if self._positions.step > 1 and (sampler := _dividing_caller()):
+        if self._positions.step > 1 and (sampler := _dividing_caller(self._positions.start, self._positions.step)):
             raise ValueError(
                 f"this shard is already one rank's share, and a distributed sampler ({sampler}) would divide it again, "
                 "and skip samples. Lightning, Trainer and Accelerate add such a sampler: leave out shard()"
@@ -312,8 +312,8 @@ class Shard(Samples):
         return self._stream(range(first, len(self), step))
 
 
-def _dividing_caller() -> str:
-    """Return the class of a caller that divides its data set among several ranks, if there is one.
+def _dividing_caller(shard: int, shards: int) -> str:
+    """Return the class of a caller that divides a shard among ranks that do not all have this shard, if there is one.
 
     PyTorch does not tell a data set about its sampler, but every sampler asks for the length.
     """
@@ -324,8 +324,17 @@ def _dividing_caller() -> str:
             for owner in (caller, getattr(caller, "state", None)):
                 ranks = getattr(owner, "num_replicas", None) or getattr(owner, "num_processes", None)
                 if isinstance(ranks, int) and ranks > 1:
-                    return type(caller).__name__
+                    is_right = _is_share_of_node(shard, shards, getattr(owner, "rank", None), ranks)
+                    return "" if is_right else type(caller).__name__
     return ""
+
+
+def _is_share_of_node(node: int, nodes: int, local_rank: object, local_ranks: int) -> bool:
+    """Return True if a shard for each node and a sampler within the node together give this process's rank."""
+    try:
+        return isinstance(local_rank, int) and _distributed() == (node * local_ranks + local_rank, nodes * local_ranks)
+    except ValueError:  # the rank is unknown
+        return False
 
 
 def _worker() -> tuple[int, int]:

@@ -108,12 +108,23 @@ def test_seed_and_epoch_decide_the_order(data, monkeypatch):
         data.shard(rank=2, world_size=2)
 
 
-def test_a_sampler_may_not_divide_a_shard_again(data):
-    class DistributedSampler:
-        def __init__(self, samples, num_replicas):
-            self.num_replicas = num_replicas
-            self.count = len(samples)
+class DistributedSampler:
+    def __init__(self, samples, num_replicas, rank=0):
+        self.num_replicas, self.rank = num_replicas, rank
+        self.count = len(samples)
 
+
+def test_a_sampler_may_divide_the_shard_of_a_node_among_its_processes(data, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "6")
+    monkeypatch.setenv("RANK", "4")
+    of_node = data.shard(rank=1, world_size=2)
+    assert DistributedSampler(of_node, 3, rank=1).count == len(of_node)
+    for shard, replicas, rank in [(data.shard(), 6, 4), (of_node, 6, 4), (of_node, 3, 2)]:
+        with pytest.raises(ValueError, match="leave out shard"):
+            DistributedSampler(shard, replicas, rank)
+
+
+def test_a_sampler_may_not_divide_a_shard_again(data):
     shard = data.shard(rank=0, world_size=2)
     assert DistributedSampler(shard, 1).count == len(shard)
     with pytest.raises(ValueError, match="leave out shard"):
