@@ -99,8 +99,8 @@ class TreeSelector:
         """Name a run's last models, which are not in its tree."""
         outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, self._revision, Artifact)
         models = [each for each in outputs if each.type in {MODEL_TYPE, LOGGED_MODEL_TYPE} and each.state != PURGED]
-        refs = ", ".join(repr(each.name if each.type == MODEL_TYPE else each.id) for each in models[-20:])
-        return refs and f". Download its models by their own names or ids: {refs}"
+        refs = [repr(each.name) if each.type == MODEL_TYPE else f"{each.id} ({each.name})" for each in models[-20:]]
+        return f". Download its models without naming the run: {', '.join(refs)}" if refs else ""
 
     async def of_artifact(self, artifact: Artifact) -> Artifact | TreeSelection:
         """Select an artifact's files. A version without a manifest has whatever its run has at its source."""

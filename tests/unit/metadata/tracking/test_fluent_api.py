@@ -62,6 +62,17 @@ def test_a_download_that_finds_no_files_says_why():
         synod.download(run, "pruned")
 
 
+def test_a_download_says_which_logged_model_has_which_id(endpoints):
+    with synod.connect(endpoints) as store:
+        md = synod.Metadata(store)
+        store.call(lambda inner: md._inner(inner).backend.types.define_built_in("synod.logged_model"))
+        md.define_type("Tune", kind="execution")
+        with md.execution("Tune") as run:
+            md.put_output(run.id, logged := md.put_artifact("synod.logged_model", name="checkpoint-4"))
+    with pytest.raises(synod.NotFound, match=rf"Download its models .*: {logged.id} \(checkpoint-4\)"):
+        synod.download(run.id, "checkpoint-4")
+
+
 def test_a_run_is_downloaded_from_its_own_store(endpoints, monkeypatch):
     monkeypatch.setenv("SYNOD_ENDPOINTS", "memory:")
     with synod.start_run(endpoints=endpoints, prefix="team/") as run:
