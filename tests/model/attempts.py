@@ -8,7 +8,7 @@ A record is one of ``("point", name, step, value)``, ``("param", name, value)``,
 """
 
 from tests.model.promotions import record_moves
-from tests.model.records import COMPLETE, FAILED, RUNNING, File, set_tag
+from tests.model.records import CANCELED, COMPLETE, FAILED, RUNNING, File, set_tag
 
 
 def find_keyed_run(model, attempt):
@@ -111,11 +111,14 @@ def _apply(model, attempt, record):
             run.files.append(File(name, content, (attempt.started, time), step=step))
         case ("model", name, content, time, keep, alias, step):
             version = model.add_version(name, content, run, order=(attempt.started, time), step=step)
-            if alias:
+            if alias and run.state == CANCELED:
+                attempt.withheld[name, alias] = version
+            elif alias:
+                attempt.withheld.pop((name, alias), None)
                 version.model.aliases[alias] = version
                 record_moves(model)
             if keep:
-                model.prune_versions(run, keep, name, with_cut_off=False)
+                model.prune_versions(run, keep, name, with_cut_off=False, spared=attempt.withheld.values())
         case ("traceback",):
             run.has_traceback = True
         case ("end", state) if run.unfinished:

@@ -130,10 +130,10 @@ class Model:
         superseded = [file for files in series.values() for file in _superseded(files, keep, with_cut_off)]
         run.files = [file for file in run.files if file not in superseded]
 
-    def prune_versions(self, run, keep, name, *, with_cut_off=True):
+    def prune_versions(self, run, keep, name, *, with_cut_off=True, spared=()):
         series = [each for each in run.versions if each.model is self.models.get(name) and each.state != PURGED]
         for version in _superseded(series, keep, with_cut_off):
-            if not self.is_used(version):
+            if not self.is_used(version) and version not in spared:
                 version.state = PURGED
 
     def prune(self, run, keep, pattern):

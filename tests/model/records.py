@@ -127,6 +127,8 @@ class Attempt:
     """That of its last point, which its next version gets."""
     unsent: list[tuple] = field(default_factory=list)
     """What it has logged and not uploaded."""
+    withheld: dict[tuple[str, str], Version] = field(default_factory=dict)
+    """By model and word: the last version that did not get its alias, which ``keep=`` spares."""
     directory: Path | None = None
 
 
