@@ -29,7 +29,7 @@ def measure_phases(
     cuts = {first, last, *(int(at) for begin, end, _ in spans for at in (begin, end) if first < at < last)}
     phases = []
     for begin, end in pairwise(sorted(cuts)):
-        totals = {region: ticks[:, begin:end].sum(axis=1) for region, ticks in by_region.items()}
+        totals = {region: ticks[:, begin:end].sum(axis=1).tolist() for region, ticks in by_region.items()}
         means_ms = {region: sum_ms / begun for region, (begun, sum_ms, _) in totals.items() if begun}
         shares = [client_shares.get(region, 1.0) for region in means_ms]
         phases.append(
@@ -37,7 +37,7 @@ def measure_phases(
                 name=_name(spans, begin),
                 from_s=round(begin * TICK_S, 6),
                 to_s=round(end * TICK_S, 6),
-                throughput=float(sum(ended for _, _, ended in totals.values())) / ((end - begin) * TICK_S),
+                throughput=sum(ended for _, _, ended in totals.values()) / ((end - begin) * TICK_S),
                 mean_ms=fmean(means_ms.values(), shares) if means_ms else None,
                 elections=_count_elections(injected, begin, end),
             )

@@ -3,12 +3,14 @@
 import json
 from statistics import fmean
 
+import msgspec
+import numpy as np
 import pytest
 import tomli_w
 from click.testing import CliRunner
 
 from bench.cli import bench
-from bench.load.measurements import LatencyCollector, Window
+from bench.load.measurements import LatencyCollector, Window, decode_ticks
 from bench.results import FaultEvent
 from bench.runs.fault_phases import measure_phases
 
@@ -67,3 +69,13 @@ def test_only_a_fault_that_was_injected_has_a_phase(fields, names):
     collector = LatencyCollector(Window(start=0.0, measured_from=0.0, measured_to=3.0, end=3.0), 1.0, open_loop=False)
     faults = [FaultEvent(at_s=1.0, kind="kill", **fields), FaultEvent(at_s=2.0, kind="pause")]
     assert [phase.name for phase in measure_phases([("", collector.finish())], faults, (0.0, 3.0), {})] == names
+
+
+def test_phases_can_be_stored_whatever_type_fmean_returns(monkeypatch):
+    # Since Python 3.12, a weighted `fmean` of NumPy's scalars is one too, which msgspec does not encode.
+    monkeypatch.setattr("bench.runs.fault_phases.fmean", lambda values, _weights: sum(values))
+    collector = LatencyCollector(Window(start=0.0, measured_from=0.0, measured_to=3.0, end=3.0), 1.0, open_loop=False)
+    ticks = np.ones((len(decode_ticks(collector.finish().ticks)), 300))
+    monkeypatch.setattr("bench.runs.fault_phases.decode_ticks", lambda _encoded: ticks)
+    phases = measure_phases([("", collector.finish())], [FaultEvent(at_s=1.0, kind="kill")], (0.0, 3.0), {})
+    assert [phase["mean_ms"] for phase in json.loads(msgspec.json.encode(phases))] == [1.0, 1.0]
