@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from functools import cache
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replica.extras import extra
 
 from .history import HistoryError
 
 with extra("jepsen"):
-    from edn_format import EDNDecodeError, Keyword, dumps, edn_lex, edn_parse
-    from ply import yacc
+    from edn_format import EDNDecodeError, Keyword, dumps, edn_lex, loads_all
 
 __all__ = ["Keyword", "read_elements", "spell"]
 
@@ -22,6 +21,20 @@ _NESTING.update({"VECTOR_END": -1, "LIST_END": -1, "MAP_OR_SET_END": -1})
 _PREFIXES: Final = {"DISCARD_TAG", "MAP_NAMESPACE_TAG", "CARET"}
 _WRAPPERS: Final = {"VECTOR_START": "VECTOR_END", "LIST_START": "LIST_END"}
 DEPTH_MAX: Final = 100
+
+
+class _Token(NamedTuple):
+    type: str
+    start: int
+    end: int
+
+
+class _TokenError(Exception):
+    """The text is not EDN at a position."""
+
+    def __init__(self, position: int, reason: str) -> None:
+        super().__init__(reason)
+        self.position, self.reason = position, reason
 
 
 def spell(value: Any) -> str:
@@ -34,8 +47,6 @@ def read_elements(text: str, *, unwrap: bool = False) -> Iterator[tuple[int, Any
 
     Raises `HistoryError`.
     """
-    lexer, parser = _lexer().clone(), _parser()
-    lexer.input(text)
     line, counted = 1, 0
 
     def line_at(position: int) -> int:
@@ -44,24 +55,39 @@ def read_elements(text: str, *, unwrap: bool = False) -> Iterator[tuple[int, Any
         return line
 
     # Tags name Clojure's classes, such as that of an operation. The element after one stands for itself.
-    tokens: Iterator[Any] = (each for each in iter(lexer.token, None) if each.type != "TAG")
+    tokens: Iterator[_Token] = (each for each in _tokenize(text) if each.type != "TAG")
     try:
         for element in _split(_unwrapped(tokens) if unwrap else tokens):
-            line_at(element[0].lexpos)
+            line_at(element[0].start)
             try:
-                values = parser.parse(lexer=lexer, tokenfunc=chain(element, [None]).__next__)
+                values = loads_all(" ".join(text[each.start : each.end] for each in element))
             except (EDNDecodeError, TypeError):
                 raise HistoryError(line, "the element that begins on this line is incomplete or malformed") from None
             yield from ((line, value) for value in values)
-    except HistoryError:
-        raise
+    except _TokenError as error:
+        raise HistoryError(line_at(error.position), f"this is not EDN: {error.reason:.80}") from None
     except EOFError:
         raise HistoryError(line_at(len(text.rstrip())), "the history is truncated: a bracket is not closed") from None
+
+
+def _tokenize(text: str) -> Iterator[_Token]:
+    """Yield each token, which extends to the next one. Raises `_TokenError`."""
+    lexer, kind, start = edn_lex.lex(), "", 0
+    lexer.input(text)
+    try:
+        for token in iter(lexer.token, None):
+            if kind:
+                yield _Token(kind, start, token.lexpos)
+            kind, start = token.type, token.lexpos
     except (ValueError, ArithmeticError) as error:
-        raise HistoryError(line_at(lexer.lexpos), f"this is not EDN: {str(error).partition(' with ')[0]:.80}") from None
+        # Only the message has the position, and only for an illegal character.
+        named = re.search(r" with lexpos (\d+)", str(error))
+        raise _TokenError(int(named[1]) if named else start, str(error).partition(" with ")[0]) from None
+    if kind:
+        yield _Token(kind, start, len(text))
 
 
-def _unwrapped(tokens: Iterator[Any]) -> Iterator[Any]:
+def _unwrapped(tokens: Iterator[_Token]) -> Iterator[_Token]:
     """Leave out the first and the last token if they are matching brackets. Raises `EOFError` without the last."""
     first = next(tokens, None)
     if first is None or first.type not in _WRAPPERS:
@@ -77,26 +103,16 @@ def _unwrapped(tokens: Iterator[Any]) -> Iterator[Any]:
     raise EOFError
 
 
-def _split(tokens: Iterator[Any]) -> Iterator[list[Any]]:
+def _split(tokens: Iterator[_Token]) -> Iterator[list[_Token]]:
     """Yield the tokens of each element, and last those of one that is incomplete."""
     element, depth = [], 0
     for token in tokens:
         element.append(token)
         depth += _NESTING.get(token.type, 0)
         if depth > DEPTH_MAX:
-            raise ValueError(f"brackets are nested more than {DEPTH_MAX} deep")
+            raise _TokenError(token.start, f"brackets are nested more than {DEPTH_MAX} deep")
         if depth <= 0 and token.type not in _PREFIXES:
             yield element
             element, depth = [], 0
     if element:
         yield element
-
-
-@cache
-def _lexer() -> Any:
-    return edn_lex.lex()
-
-
-@cache
-def _parser() -> Any:
-    return yacc.yacc(module=edn_parse, debug=False, write_tables=False)
