@@ -175,7 +175,9 @@ def _escaping_errors() -> Iterator[None]:
     try:
         yield
     except click.ClickException as error:
-        vars(error)["message"] = printable_message(error.message)
+        # From 8.2 on, click shows the help of a group that was given no command by raising it.
+        if not isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):
+            vars(error)["message"] = printable_message(error.message)
         raise
 
 

@@ -128,6 +128,11 @@ def test_an_unknown_command_is_a_usage_error_that_lists_the_commands(runner):
     assert "version" in result.stderr
 
 
+@pytest.mark.parametrize("words", [[], ["md"], ["retention"]])
+def test_a_group_without_a_command_prints_its_help_unescaped(runner, words):
+    assert runner.invoke(main, words).stderr == runner.invoke(main, [*words, "--help"]).stdout
+
+
 def test_wrong_usage_of_a_command_exits_with_two(runner, group):
     result = runner.invoke(group, ["hello"])
     assert result.exit_code == 2
