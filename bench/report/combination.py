@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from bench.report.pdf_export import figure_directories
-from bench.report.target_names import with_display_names
+from bench.report.target_names import SIMULATED, with_display_names
 from bench.results import ResultsError, ResultSet
 
 
@@ -31,7 +31,7 @@ def combine_results(result_sets: Sequence[ResultSet]) -> ResultSet:
             )
     uses = Counter(label for each in result_sets for label in {run.deployment.label for run in each.runs})
     runs = [
-        replace(run, deployment=replace(run.deployment, label=f"{run.deployment.label} [{name}]"))
+        replace(run, deployment=replace(run.deployment, label=_with_directory(run.deployment.label, name)))
         if uses[run.deployment.label] > 1
         else run
         for each, name in zip(result_sets, names, strict=True)
@@ -40,3 +40,9 @@ def combine_results(result_sets: Sequence[ResultSet]) -> ResultSet:
     experiments = [table for each in reversed(result_sets) for table in each.manifest.suite.get("experiments", ())]
     first = result_sets[0]
     return replace(first, runs=runs, manifest=replace(first.manifest, suite={"experiments": experiments}))
+
+
+def _with_directory(label: str, directory: str) -> str:
+    """Add a directory to a label. `SIMULATED` stays last, where reports look for it."""
+    name = label.removesuffix(SIMULATED)
+    return f"{name} [{directory}]{label.removeprefix(name)}"

@@ -108,3 +108,10 @@ def test_a_figure_of_two_metadata_mixes_shows_the_calls_of_both(tmp_path):
     views = experiments_of(combine_results([read_results(tmp_path / name) for name in "ab"]))
     [axes] = calls(views[0], palette_of(views), "").axes
     assert [label.get_text() for label in axes.get_yticklabels()] == ["log_metrics", "resolve_alias"]
+
+
+def test_a_simulated_target_of_two_directories_is_named_with_each(tmp_path):
+    for name in "ab":
+        write_results(tmp_path / name, [run_result("x", "raft, simulated")])
+    [view] = experiments_of(combine_results([read_results(tmp_path / name) for name in "ab"]))
+    assert view.labels == ["raft [a], simulated", "raft [b], simulated"]
