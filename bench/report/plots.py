@@ -139,6 +139,8 @@ def lines(view: ExperimentView, palette: Palette) -> Any:
             axes.set_xticks(values)
             use_plain_ticks(axes.xaxis)
             use_plain_ticks(axes.yaxis)
+            axes.update_datalim([(values[0], 0)])  # so that the top margin is a share of the whole axis
+            axes.autoscale_view()
             axes.set_ylim(bottom=0)
             _predicted(axes, view, palette, quantity)
             axes.set_xlabel(view.axis_title)
