@@ -303,7 +303,7 @@ class _Wording:
             (text, list(group)) for text, group in groupby(comparisons, key=lambda pair: self._clause(pair[1]))
         ]
         if len(stretches) > 2:
-            text = f"the outcome changes several times with {self._view.axis_title}"
+            text = self._overall([standings for _, standings in comparisons])
         elif len(stretches) == 1 and not self._is_swept:
             text = stretches[0][0] + self._waits([standings for _, standings in comparisons])
         else:
@@ -312,6 +312,18 @@ class _Wording:
         begins_with_name = text.startswith(tuple(self.name(label) + end for label in self._view.labels for end in " ,"))
         is_scoped = bool(comparisons[0][0]) and text.startswith(comparisons[0][0].partition("=")[0])
         return (text if begins_with_name and not is_scoped else text[0].upper() + text[1:]) + "."
+
+    def _overall(self, comparisons: Sequence[Standings]) -> str:
+        """Sum up too many outcomes to list. An undecided comparison is no change of the leader."""
+        if all(each.doubt is not None for each in comparisons):
+            return f"no target leads at any of the {len(comparisons)} points"
+        decided = [each for each in comparisons if each.doubt is None]
+        if len(clauses := {self._clause(each) for each in decided}) == 1 and all(each.others for each in decided):
+            first = decided[0].entries[0].point.label
+            never_trails = all(first in {entry.point.label for entry in each.leaders} for each in comparisons)
+            if never_trails and not any(entry.point.harness_limited for entry in decided[0].others):
+                return f"{clauses.pop()} at {len(decided)} of {len(comparisons)} points, and trails at none"
+        return f"the outcome changes several times with {self._view.axis_title}"
 
     def _span(self, stretch: Sequence[tuple[str, Standings]]) -> str:
         """Return the scope of consecutive comparisons."""

@@ -158,7 +158,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
     loop = run.load.get("loop", "")
     described = f"{loop} loop" if loop else ""
     for name, text in (("in_flight", "users" if view.calls else "in flight"), ("rate", "operations/s offered")):
-        if name in run.load and (loop == "open") == (name == "rate") and not view.axis.endswith(name):
+        if name in run.load and (loop == "open") == (name == "rate") and view.axis != f"load.{name}":
             described += f", {round(run.load[name], 3)} {text}"
     measured = run.measured_s[1] - run.measured_s[0]
     pairs = [

@@ -725,25 +725,25 @@ def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, o
 
 
 _AXES: Final = {
-    "in_flight": "operations at a time",
-    "rate": "offered load, operations/s",
-    "replicas": "replicas",
-    "percent": "conflicting operations, %",
-    "writes": "fraction of writes",
-    "bytes": "value size, bytes",
-    "batch_max": "maximum operations per command",
-    "durability": "durability",
-    "deviation": "standard deviation of a region's keys, fraction of key space",
-    "workload": "workload",
-    "keys": "keys",
+    "load.in_flight": "operations at a time",
+    "load.rate": "offered load, operations/s",
+    "cluster.replicas": "replicas",
+    "workload.conflict.percent": "conflicting operations, %",
+    "workload.writes": "fraction of writes",
+    "workload.value.bytes": "value size, bytes",
+    "cluster.batch_max": "maximum operations per command",
+    "cluster.durability": "durability",
+    "workload.locality.deviation": "standard deviation of a region's keys, fraction of key space",
+    "cluster.leader": "leader's region",
+    "workload.keys": "keys",
 }
 
 
 def axis_title(axis: str) -> str:
-    """Return the display label of a sweep axis, with its unit."""
-    if "options." in axis:  # a protocol's option may share its name with a setting that means something else
+    """Return the display label of a sweep axis, with its unit, or else its path as the suite has it."""
+    if "options." in axis:
         return f"option {axis.rpartition('.')[2]}"
-    return _AXES.get(axis.rpartition(".")[2], axis.replace("_", " "))
+    return _AXES.get(axis, axis)
 
 
 def deviations_of(runs: Iterable[RunResult]) -> list[str]:

@@ -632,3 +632,35 @@ def test_a_range_of_loads_names_its_unit_last(said, axis, loop, scope):
         for load in (1, 8, 64)
     ]
     assert said(runs).startswith(f"{scope}, no clear winner")
+
+
+@pytest.mark.parametrize(
+    ("throughputs", "expected"),
+    [
+        ([(200, 201), (90, 400), (200, 201)], "a leads in throughput at 2 of 3 points, and trails at none."),
+        ([(100, 100), (90, 400), (100, 100)], "No target leads at any of the 3 points."),
+        ([(200, 201), (50, 51), (200, 201)], "The outcome changes several times with fraction of writes."),
+    ],
+)
+def test_a_noisy_point_of_a_sweep_is_no_change_of_the_leader(said, throughputs, expected):
+    runs = [
+        run_result("x", label, value, repetition, axis="workload.writes", throughput=100.0 * throughput)
+        for value, pair in zip((0, 0.5, 1), throughputs, strict=True)
+        for repetition in range(2)
+        for label, throughput in (("a", pair[repetition]), ("b", 100))
+    ]
+    assert said(runs).startswith(expected)
+
+
+@pytest.mark.parametrize(
+    "axis",
+    [
+        "workload.distribution.rate",
+        "workload.value.deviation",
+        "workload.transactions.writes",
+        "workload.conflict.keys",
+        "cluster.simulated.sync_s",
+    ],
+)
+def test_an_axis_does_not_get_the_title_of_a_namesake(said, axis):
+    assert f"At {axis} = 2, " in said([run_result("x", "a", n, axis=axis, throughput=1e3 * n) for n in (2, 3)])
