@@ -161,7 +161,10 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str = ""
     """The id of the cluster that was chosen at ``url``, if one was. No other that listens there later gets the run."""
     from_guest: bool = False
-    """The log is that of a guest, such as an evaluation, and not of the run's own job."""
+    """The log is that of a guest, such as an evaluation, and not of the run's own job.
+
+    It needs no new format: an earlier reader ignores it, and lets the models of any log move aliases.
+    """
 
     @property
     def ref(self) -> int | str:

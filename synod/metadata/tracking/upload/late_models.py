@@ -26,10 +26,11 @@ from synod.metadata.model import (
     PUBLISHED,
     SOURCE_NAME_PROPERTY,
     Artifact,
+    Execution,
     OutputPosition,
     now_ms,
 )
-from synod.metadata.model.errors import InvalidValue, NotFound, WrongState
+from synod.metadata.model.errors import InvalidValue, NotFound, StaleRevision, WrongState
 from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Header
@@ -101,7 +102,7 @@ class OutputRegistrar:
             newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
-        if aliases and await _follows_cancellation(backend, txn, header, record):
+        if aliases and await _follows_cancellation(backend, txn, header, own, is_late=is_late):
             refusals = dict.fromkeys(aliases, "its run was cancelled")
         else:
             refusals = await self._check_protected(backend, txn, record, aliases)
@@ -236,12 +237,26 @@ def attempt_keys(backend: Backend, header: Header) -> list[bytes]:
     return [backend.keys.attempt(header.id, header.key)] if header.turn else []
 
 
-async def _follows_cancellation(backend: Backend, txn: TransactionBuilder, header: Header, record: LoggedFile) -> bool:
-    """Return True if a run's own job has logged a model after the run was cancelled, which does not stop a process."""
+async def _follows_cancellation(
+    backend: Backend, txn: TransactionBuilder, header: Header, own: AliasChange, *, is_late: bool
+) -> bool:
+    """Return True if a run's own job has logged a model after the run was cancelled, which does not stop a process.
+
+    The run's state at the model's revision decides, or for a short request its state now. As between two changes of an
+    alias, clocks decide only if the store cannot: the process was disconnected, or that revision is compacted.
+    """
     if header.from_guest:
         return False
     run = await require_owned_run(backend, txn, header)
-    return run.state == CANCELED and record.time_ms > run.update_time_ms
+    if run.state != CANCELED:
+        return False
+    if run.revision <= own.requested_at or not (own.requested_at or is_late):
+        return True
+    if own.requested_at:
+        with suppress(StaleRevision):
+            (then,) = await backend.reader.read_stored([run.id], own.requested_at)
+            return isinstance(then, Execution) and then.state == CANCELED
+    return own.stamp.time_ms > run.update_time_ms
 
 
 async def _is_best(

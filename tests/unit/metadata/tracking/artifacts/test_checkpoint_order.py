@@ -15,6 +15,7 @@ from synod.console.artifacts.tree import FileTree, Mount
 from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
+from synod.metadata.runs.lifecycle import states
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.upload import flusher, late_models, logged_files
 from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
@@ -26,6 +27,8 @@ from tests.unit.metadata.tracking.artifacts.checkpoint_order_support import next
 from tests.unit.metadata.transfer.backup.restore_support import call
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
+
+HOUR_MS = 3_600_000
 
 
 @pytest.fixture
@@ -169,18 +172,36 @@ def test_a_late_spool_does_not_undo_a_later_change_of_an_alias(job, start, tmp_p
     assert ["net@latest" in each and "net@3" in each for each in latest] == [True] * (change == "log")
 
 
-@pytest.mark.parametrize("key", [None, 17])
-def test_a_process_moves_no_alias_once_its_run_is_cancelled(job, tmp_path, key, caplog):  # noqa: F811
+@pytest.mark.parametrize(("key", "is_long"), [(None, False), (17, False), (None, True)])
+def test_a_process_moves_no_alias_once_its_run_is_cancelled(job, tmp_path, monkeypatch, caplog, *, key, is_long):  # noqa: F811
     (weights := tmp_path / "weights").write_bytes(b"weights")
+    monkeypatch.setattr(states, "now_ms", lambda: now_ms() + HOUR_MS)  # the clock of the host that cancels
+    monkeypatch.setattr(recorder, "is_long_upload", lambda _: is_long)
     run = job.start(key=key)
     run.log_model(weights, "net", aliases="prod")
     job.md.cancel(run.id)
-    next_millisecond()
     assert run.log_model(weights, "net", aliases="prod").name == "net@2"
     assert job.md.resolve("net@prod").name == "net@1"
     assert "its run was cancelled, so the alias stays" in caplog.text
     synod.get_run(run.id, endpoints=job.store.url, prefix=job.prefix).log_model(weights, "net", aliases="prod")
     assert job.md.resolve("net@prod").name == "net@3"
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_cancellation_during_an_upload_does_not_stop_its_promotion(job, tmp_path, monkeypatch, is_compacted):  # noqa: F811
+    def cancel_and_store(*arguments):
+        job.md.cancel(run.id)
+        if is_compacted:  # so that only the clocks are left
+            job.store.compact(job.md.get(run.id).revision)
+        return store_files(*arguments)
+
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    run, store_files = job.start(key=None), recorder.store_files
+    monkeypatch.setattr(states, "now_ms", lambda: now_ms() + (HOUR_MS if is_compacted else -HOUR_MS))
+    monkeypatch.setattr(recorder, "is_long_upload", lambda _: True)
+    monkeypatch.setattr(recorder, "store_files", cancel_and_store)
+    run.log_model(weights, "net", aliases="prod")
+    assert job.md.resolve("net@prod").name == "net@1"
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
