@@ -18,8 +18,6 @@ Row = list[str]
 TYPED_SHARE_MIN: Final = 0.8
 YEAR_SIZES: Final = range(200, 20_000)
 """A year may be a value among numbers that are within a factor of ten from it."""
-NOTATION_VALUES_MIN: Final = 5
-"""So many values show whether a column writes numbers of that size with a fraction or a separator."""
 
 _CELL_KINDS: Final = re.compile(
     r"(?P<date>\d{4}-\d\d(-\d\d([ T][\d:.]+(Z|[-+][\d:]+)?)?)?|\d\d?[./]\d\d?[./]\d{2,4}( [\d:]+)?)"
@@ -32,7 +30,7 @@ _CELL_KINDS: Final = re.compile(
     r"|(?P<file>\S+\.(?i:png|jpe?g|gif|tiff?|wav|mp[34]|flac|npy|txt))"
 )
 _YEAR: Final = re.compile(r"(1[89]|2[01])\d\d")
-_LEADING_DIGITS: Final = re.compile(r"\d{1,9}")
+_DIGITS: Final = re.compile(r"\d{1,9}")
 _WORD: Final = re.compile(r"\w+")
 _PHRASES: Final = (re.compile(r".*[.!]"), re.compile(r"\d+ \D+"))
 _NULL_VALUES: Final = frozenset(("", *MISSING))
@@ -171,10 +169,8 @@ def _is_year_above_amounts(cell: str, values: Sequence[str]) -> bool:
 
 
 def _is_unlike_year(values: Sequence[str]) -> bool:
-    """Return True if a year would not pass for one of the values: they have another size, or another notation."""
-    sizes = [int(match[0]) for value in values if (match := _LEADING_DIGITS.match(value))]
-    if len(values) >= NOTATION_VALUES_MIN:
-        sizes = [int(value) for value in values if _LEADING_DIGITS.fullmatch(value)]
+    """Return True if a year would not pass for one of the values: none has its size, whatever the sign."""
+    sizes = [int(match[0]) for value in values if (match := _DIGITS.search(value))]
     return bool(values) and not any(size in YEAR_SIZES for size in sizes)
 
 
