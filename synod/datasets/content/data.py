@@ -23,7 +23,7 @@ from synod.datasets.content.layouts.discovery import describe, is_auxiliary
 from synod.datasets.content.layouts.labelled_files import LabelledFiles
 from synod.datasets.content.layouts.media_layouts import LIST_ADVICE
 from synod.datasets.content.layouts.sample_discovery import is_media
-from synod.datasets.content.layouts.splits import splits_by_name
+from synod.datasets.content.layouts.splits import SEVERAL_SPLITS, splits_by_name
 from synod.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, VALUE_RULES, Manifest
 from synod.datasets.content.options import ReadOptions, is_guess, read_options
 from synod.datasets.content.reading.fileset import FileSet
@@ -158,6 +158,8 @@ class Data:
         if name not in own and name not in directories:
             known = ", ".join({**own, **directories})
             raise NoData(f"{self.name} has no split {name!r}; it has {known or 'none'}")
+        if name not in own:
+            self._base._require_one_reading(about=SEVERAL_SPLITS)
         view = Data(self.artifact, cache=self.cache, storage_options=self._options)
         view.parts, view._split, view._package_split = self.parts, self._split, self._package_split
         view._declared = self._declared
@@ -305,9 +307,10 @@ class Data:
         """True if publishing has stored how the files are read."""
         return bool(self.manifest.format) or self.manifest.options.format == "files"
 
-    def _require_one_reading(self) -> None:
-        """Raise `NotATable` if publishing would refuse these uploaded files for a guess."""
-        if not self._is_described and (guess := next(filter(is_guess, self._table_manifest.warnings), None)):
+    def _require_one_reading(self, about: str = "") -> None:
+        """Raise `NotATable` if publishing would refuse these uploaded files for a guess with the text ``about``."""
+        warnings = () if self._is_described else self._table_manifest.warnings
+        if guess := next((each for each in warnings if is_guess(each) and about in each), None):
             raise NotATable(
                 f"{self.name}: {guess}. Pass that option to with_options(), or download the data and publish it"
             )

@@ -135,6 +135,16 @@ def test_an_upload_with_two_readings_is_no_table_until_the_reader_decides(tmp_pa
     assert len(data.with_options(options).to_arrow()) == rows
 
 
+def test_an_upload_has_no_splits_while_a_file_may_belong_to_two(tmp_path):
+    (path := tmp_path / "t").mkdir()
+    for name in ("train", "test", "train_test"):
+        (path / f"{name}.csv").write_text("a,b\n1,2\n")
+    data = uploaded(path)
+    with pytest.raises(NotATable, match=r"train_test\.csv: in several splits.*with_options"):
+        data.split("train").by_file()
+    assert len(data.files) == len(data.with_options({"splits": False}).by_file()) == 3
+
+
 def test_an_upload_keeps_its_text_and_takes_the_readers_encoding(tmp_path):
     (path := tmp_path / "t.csv").write_text("n,day,town\n1 ,31.12.2024,Zürich\n", encoding="cp1252")
     data = uploaded(path)
