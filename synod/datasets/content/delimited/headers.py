@@ -16,8 +16,6 @@ from synod.filestore.errors import NotATable
 Row = list[str]
 
 TYPED_SHARE_MIN: Final = 0.8
-YEAR_SIZES: Final = range(200, 20_000)
-"""A year may be a value among numbers that are within a factor of ten from it."""
 
 _CELL_KINDS: Final = re.compile(
     r"(?P<date>\d{4}-\d\d(-\d\d([ T][\d:.]+(Z|[-+][\d:]+)?)?)?|\d\d?[./]\d\d?[./]\d{2,4}( [\d:]+)?)"
@@ -30,7 +28,6 @@ _CELL_KINDS: Final = re.compile(
     r"|(?P<file>\S+\.(?i:png|jpe?g|gif|tiff?|wav|mp[34]|flac|npy|txt))"
 )
 _YEAR: Final = re.compile(r"(1[89]|2[01])\d\d")
-_DIGITS: Final = re.compile(r"\d{1,9}")
 _WORD: Final = re.compile(r"\w+")
 _PHRASES: Final = (re.compile(r".*[.!]"), re.compile(r"\d+ \D+"))
 _NULL_VALUES: Final = frozenset(("", *MISSING))
@@ -134,10 +131,6 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     if typed and all(_is_year_above_amounts(cell, values) for cell, values in typed):
         if len(cells) > 1 and cells in (sorted(set(cells)), sorted(set(cells), reverse=True)):
             return True  # one column per year
-        if all(_is_unlike_year(values) for _, values in typed):
-            text = [column for column in columns if not classify_cell(column[0])]
-            if not any(_resembles_column(*column) for column in text):
-                return True
         header = True
     elif _are_column_years(cells):
         raise NotATable(
@@ -166,17 +159,6 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
 def _is_year_above_amounts(cell: str, values: Sequence[str]) -> bool:
     """Return True for a year above values that are not all years. Some amounts may look like one."""
     return bool(_YEAR.fullmatch(cell)) and not (values and all(map(_YEAR.fullmatch, values)))
-
-
-def _is_unlike_year(values: Sequence[str]) -> bool:
-    """Return True if a year would not pass for one of the values: none has its size, whatever the sign."""
-    sizes = [int(match[0]) for value in values if (match := _DIGITS.search(value))]
-    return bool(values) and not any(size in YEAR_SIZES for size in sizes)
-
-
-def _resembles_column(cell: str, values: Sequence[str], kind: str) -> bool:
-    """Return True if a cell of text may be one of its column's values, and not its name."""
-    return bool(kind and cell in _NULL_VALUES) or _count_lookalikes(cell, values) > 0 or _is_prose(cell, values)
 
 
 def _are_column_years(cells: Sequence[str]) -> bool:

@@ -270,29 +270,6 @@ def test_years_above_other_numbers_are_a_header(table, body):
     assert table("t.csv", f"country,2019,2020\n{body}").schema.names == ["country", "2019", "2020"]
 
 
-@pytest.mark.parametrize("cells", [["1.5", "2.5"], ["7", "NA", "83000000"]])
-def test_one_year_above_numbers_unlike_it_is_a_header(table, cells):
-    body = "".join(f"{name},{cell}\n" for name, cell in zip(["Chad", "Peru", "Mali"], cells, strict=False))
-    data = table("t.csv", f"country,2023\n{body}")
-    assert (data.schema.names, len(data), data.warnings) == (["country", "2023"], len(cells), ())
-
-
-@pytest.mark.parametrize(
-    "content",
-    [
-        "the,2023\nof,950\nand,12\n",
-        "Chad,2023\nPeru,1500.5\n",
-        "Laptop,1999\nPhone,899.99\nTablet,1499.99\nMouse,19.99\nCamera,2249.5\nScreen,329.95\n",
-        "Salary,2100\nRent,-1500\nFood,-420\n",
-        "img01,2023\nimg02,5\nimg03,7\n",
-        "Chad,2023\n",
-    ],
-)
-def test_one_year_in_a_row_that_may_be_data_needs_the_option_header(table, content):
-    with pytest.raises(NotATable, match="--header or --no-header"):
-        table("t.csv", content)
-
-
 def test_years_above_years_need_the_option_header(table):
     with pytest.raises(NotATable, match="--header or --no-header"):
         table("t.csv", "country,2019,2020\nChad,1950,2001\nPeru,1999,2100\n")
