@@ -173,6 +173,7 @@ class S3Bucket(_Bucket):
     @staticmethod
     def configure(monkeypatch, url, **config):
         """Direct s3fs to a mock, with one attempt of botocore for each request."""
+        pytest.importorskip("s3fs")
         config = {"retries": {"max_attempts": 0}, "proxies": {}, **config}
         options = {"endpoint_url": url, "key": "dummy", "secret": "dummy", "config_kwargs": config}
         monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", options)
