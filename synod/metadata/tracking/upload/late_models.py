@@ -102,10 +102,7 @@ class OutputRegistrar:
             newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
-        if aliases and await _follows_cancellation(backend, txn, header, own, is_late=is_late):
-            refusals = dict.fromkeys(aliases, "its run was cancelled")
-        else:
-            refusals = await self._check_protected(backend, txn, record, aliases)
+        refusals = await self._find_refusals(backend, txn, header, record, aliases, own=own, is_late=is_late)
         aliases = [alias for alias in aliases if alias not in refusals]
         self._uncommitted = {}
         is_version = record.model
@@ -162,6 +159,22 @@ class OutputRegistrar:
         if arrival and not (seen and record.is_connected):  # it has waited for its pinned copy
             return AliasChange(stamp, arrival - 1), arrival - 1
         return AliasChange(stamp, seen if record.is_connected else 0), seen
+
+    async def _find_refusals(
+        self,
+        backend: Backend,
+        txn: TransactionBuilder,
+        header: Header,
+        record: LoggedFile,
+        aliases: list[str],
+        *,
+        own: AliasChange,
+        is_late: bool,
+    ) -> dict[str, str]:
+        """Return the aliases that a model may not move, each with the reason."""
+        if aliases and await _follows_cancellation(backend, txn, header, own, is_late=is_late):
+            return dict.fromkeys(aliases, "its run was cancelled")
+        return await self._check_protected(backend, txn, record, aliases)
 
     async def _check_protected(
         self, backend: Backend, txn: TransactionBuilder, record: LoggedFile, aliases: list[str]
