@@ -48,6 +48,11 @@ UPKEEP_INTERVAL_S: Final = 1.0
 UPKEEP_SHARE: Final = 0.2
 """The share of the time in which values may be reloaded in the background."""
 
+RESTING_REVISIONS: Final = range(20, BEHIND_REVISIONS // 4)
+"""After an interval with so many writes and no search, the watch rests for the next. Fewer writes cost little, and more
+arrive in batches anyway. The upper limit also keeps a search from finding the index far behind.
+"""
+
 RECENT_S: Final = 600.0
 RECENT_MAX: Final = 256
 """The projections that searches have used within that time, and at most so many, are reloaded in the background."""
@@ -102,6 +107,7 @@ class DerivedIndex:
         """The monotonic time at which a console should next fill it."""
         self._stem, self._release, self._follow = stem, release, follow
         self._cache_bytes = cache_bytes
+        self._searched_at = 0.0
         self._generation: _Generation | None = None
         self._opening = asyncio.Lock()
         self._locks = LockTable()
@@ -135,6 +141,7 @@ class DerivedIndex:
             raise Unavailable(f"the search index cannot be built: {reason}")
         finally:
             self.searches -= 1
+            self._searched_at = time.monotonic()
             if not (self._follow or self.searches or self._generation is None):
                 self._generation.feed.stop()
 
@@ -326,9 +333,13 @@ class DerivedIndex:
 
     async def _flush(self, generation: _Generation) -> None:
         file, feed = generation
-        if feed.position > feed.checkpoint.revision and (db := feed.lender) is not None:
+        await feed.wake(STALL_S)
+        if (revisions := feed.position - feed.checkpoint.revision) and (db := feed.lender) is not None:
             await feed.verify(db)
             feed.flush()
+            is_searched = self.searches or time.monotonic() - self._searched_at < UPKEEP_INTERVAL_S
+            if revisions in RESTING_REVISIONS and not is_searched:
+                feed.rest()
         file.cache_bytes = self._cache_bytes()
         self.size_bytes = await file.run(used_bytes)
         if self.size_bytes > FILE_BYTES_MAX and (name := await file.run(_least_recently_used)):

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from replica.client import connect_async
+from replica.client.errors import Unavailable
 from synod.metadata import AsyncMetadata
 from synod.metadata.index import cells, engine, feed
 from synod.metadata.index.definitions import Partition
@@ -93,6 +94,64 @@ async def test_upkeep_is_constant_for_each_write_and_leaves_a_search_nothing_to_
         work.append([new - old for new, old in zip(after, before, strict=True)])
     assert work[0] == work[1]
     assert work[0][1:] == [1, 1, 0]
+
+
+async def resting_console(site, monkeypatch, connection):
+    """Return a console whose watch rests, and its upkeep, which the test calls in place of a timer."""
+    monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 0)
+    monkeypatch.setattr(engine.DerivedIndex, "_repeat", lambda *_: asyncio.Event().wait())
+    console = site.console(connection)
+    assert await names(console, site.ours) == []
+    generation = console.index._generation
+    await write_many(site)
+    revision = site.writer.metadata.backend.db.newest_revision
+    await until(lambda: generation.feed.position >= revision)
+    await console.index._flush(generation)
+    return console, partial(console.index._flush, generation)
+
+
+async def write_many(site):
+    for _ in range(engine.RESTING_REVISIONS.start):
+        await site.add_run("0", "other")
+
+
+async def test_a_stream_of_writes_reaches_the_index_once_an_interval_until_it_ends(site, monkeypatch):
+    console, upkeep = await resting_console(site, monkeypatch, site.store)
+    done = console.index.statistics
+    for _ in range(2):
+        before = done.events
+        console.index.lend(console.metadata.backend.db)  # as every request does
+        await write_many(site)
+        assert done.events == before
+        await upkeep()
+        assert done.events > before
+    await upkeep()
+    before = done.events
+    await site.add_run(site.ours, "a")
+    await until(lambda: done.events > before)
+
+
+async def test_a_search_sees_what_was_written_while_the_watch_rested(site, monkeypatch):
+    console, _ = await resting_console(site, monkeypatch, site.store)
+    await site.add_run(site.ours, "a")
+    assert await names(console, site.ours) == ["a"]
+    assert (console.index.statistics.bypasses, console.index.statistics.rebuilds) == (0, 0)
+
+
+async def test_a_watch_whose_connection_ends_while_it_rests_borrows_another(site, monkeypatch):
+    visitor = twin(site.store)
+    console, upkeep = await resting_console(site, monkeypatch, visitor)
+
+    def closed(*_, **__):
+        raise Unavailable("the connection is closed")
+
+    monkeypatch.setattr(visitor, "watch", lambda **_: SimpleNamespace(next=closed, close=lambda: None))
+    await site.add_run(site.ours, "a")
+    before = console.index.statistics.events
+    with pytest.raises(Unavailable):
+        await upkeep()
+    console.index.lend(site.writer.metadata.backend.db)
+    await until(lambda: console.index.statistics.events > before)
 
 
 async def test_a_search_does_not_wait_for_revisions_that_wrote_other_keys(site):
