@@ -38,8 +38,12 @@ NEEDS_ETCD = pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not in
 )
 def test_equally_near_replicas_get_equal_shares(tmp_path, options, shares):
     words = f"run --rate 200 --seconds 2 --warm-up 0.5 --set keys=20 --no-ceilings --no-report {options}".split()
-    output = synod_bench(*words, "--into", str(tmp_path)).output
-    [view] = experiments_of(read_results(tmp_path))
+    # On a busy machine, Mencius's logs may reach their homes only during the run, which redirects a session.
+    for results in (tmp_path / str(attempt) for attempt in range(5)):
+        output = synod_bench(*words, "--into", str(results)).output
+        [view] = experiments_of(read_results(results))
+        if not any(run.summary.failovers for run in view.points[0].usable):
+            break
     assert list(request_shares(view.points[0]).values()) == pytest.approx(shares, rel=0.1, abs=0.01), output
 
 
