@@ -48,9 +48,9 @@ UPKEEP_INTERVAL_S: Final = 1.0
 UPKEEP_SHARE: Final = 0.2
 """The share of the time in which values may be reloaded in the background."""
 
-RESTING_REVISIONS: Final = range(20, BEHIND_REVISIONS // 4)
-"""After an interval with so many writes and no search, the watch rests for the next. Fewer writes cost little, and more
-arrive in batches anyway. The upper limit also keeps a search from finding the index far behind.
+PAUSING_REVISIONS: Final = range(20, BEHIND_REVISIONS // 4)
+"""After an interval with so many writes and no search, the watch is paused for the next. Fewer writes cost little,
+and more arrive in batches anyway. The upper limit also keeps a search from finding the index far behind.
 """
 
 RECENT_S: Final = 600.0
@@ -333,13 +333,13 @@ class DerivedIndex:
 
     async def _flush(self, generation: _Generation) -> None:
         file, feed = generation
-        await feed.wake(STALL_S)
+        await feed.resume(STALL_S)
         if (revisions := feed.position - feed.checkpoint.revision) and (db := feed.lender) is not None:
             await feed.verify(db)
             feed.flush()
             is_searched = self.searches or time.monotonic() - self._searched_at < UPKEEP_INTERVAL_S
-            if revisions in RESTING_REVISIONS and not is_searched:
-                feed.rest()
+            if revisions in PAUSING_REVISIONS and not is_searched:
+                feed.pause()
         file.cache_bytes = self._cache_bytes()
         self.size_bytes = await file.run(used_bytes)
         if self.size_bytes > FILE_BYTES_MAX and (name := await file.run(_least_recently_used)):

@@ -72,7 +72,7 @@ class Feed:
         self._lender = db
         self._watching: asyncio.Task[SynodError] | None = None
         self._advanced = asyncio.Event()
-        self._is_closed = self._is_resting = False
+        self._is_closed = self._is_paused = False
         self._opened_for = 0
         """A revision that existed when the watch was opened."""
         self._active_at = 0.0
@@ -107,7 +107,7 @@ class Feed:
     @property
     def needs_connection(self) -> bool:
         """Whether the watch has ended for a reason that another connection may not have."""
-        return self.lender is None and not self._is_resting and not isinstance(self._error, Compacted | Unsupported)
+        return self.lender is None and not self._is_paused and not isinstance(self._error, Compacted | Unsupported)
 
     @property
     def _error(self) -> SynodError | None:
@@ -119,7 +119,7 @@ class Feed:
         if self._is_closed:
             raise IndexLost("it was closed")
         if self.lender is None:
-            self._is_resting = False
+            self._is_paused = False
             self._lender, self._opened_for, self._active_at = db, revision, time.monotonic()
             self._watching = spawn_background(asyncio.get_running_loop(), self._watch(db), "synod-index-feed")
 
@@ -134,15 +134,15 @@ class Feed:
             self._watching.cancel()
             self._watching = None
 
-    def rest(self) -> None:
-        """End the watch until `wake` or a search. The writes meanwhile then arrive together, which costs less."""
-        self._is_resting = self.lender is not None
-        if self._is_resting:
+    def pause(self) -> None:
+        """End the watch until `resume` or a search. The writes meanwhile then arrive together, which costs less."""
+        self._is_paused = self.lender is not None
+        if self._is_paused:
             self.stop()
 
-    async def wake(self, stall_s: float) -> None:
-        """If the watch rests, resume it on its last connection, and receive what has been written."""
-        if self._is_resting:
+    async def resume(self, stall_s: float) -> None:
+        """If the watch is paused, start it on its last connection, and receive what has been written."""
+        if self._is_paused:
             db = self._lender
             self.start(db, db.newest_revision)
             await self.wait_for(db, await db.revision(), stall_s)

@@ -96,8 +96,8 @@ async def test_upkeep_is_constant_for_each_write_and_leaves_a_search_nothing_to_
     assert work[0][1:] == [1, 1, 0]
 
 
-async def resting_console(site, monkeypatch, connection):
-    """Return a console whose watch rests, and its upkeep, which the test calls in place of a timer."""
+async def paused_console(site, monkeypatch, connection):
+    """Return a console whose watch is paused, and its upkeep, which the test calls in place of a timer."""
     monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 0)
     monkeypatch.setattr(engine.DerivedIndex, "_repeat", lambda *_: asyncio.Event().wait())
     console = site.console(connection)
@@ -111,12 +111,12 @@ async def resting_console(site, monkeypatch, connection):
 
 
 async def write_many(site):
-    for _ in range(engine.RESTING_REVISIONS.start):
+    for _ in range(engine.PAUSING_REVISIONS.start):
         await site.add_run("0", "other")
 
 
 async def test_a_stream_of_writes_reaches_the_index_once_an_interval_until_it_ends(site, monkeypatch):
-    console, upkeep = await resting_console(site, monkeypatch, site.store)
+    console, upkeep = await paused_console(site, monkeypatch, site.store)
     done = console.index.statistics
     for _ in range(2):
         before = done.events
@@ -131,16 +131,16 @@ async def test_a_stream_of_writes_reaches_the_index_once_an_interval_until_it_en
     await until(lambda: done.events > before)
 
 
-async def test_a_search_sees_what_was_written_while_the_watch_rested(site, monkeypatch):
-    console, _ = await resting_console(site, monkeypatch, site.store)
+async def test_a_search_sees_what_was_written_while_the_watch_was_paused(site, monkeypatch):
+    console, _ = await paused_console(site, monkeypatch, site.store)
     await site.add_run(site.ours, "a")
     assert await names(console, site.ours) == ["a"]
     assert (console.index.statistics.bypasses, console.index.statistics.rebuilds) == (0, 0)
 
 
-async def test_a_watch_whose_connection_ends_while_it_rests_borrows_another(site, monkeypatch):
+async def test_a_watch_whose_connection_ends_during_a_pause_borrows_another(site, monkeypatch):
     visitor = twin(site.store)
-    console, upkeep = await resting_console(site, monkeypatch, visitor)
+    console, upkeep = await paused_console(site, monkeypatch, visitor)
 
     def closed(*_, **__):
         raise Unavailable("the connection is closed")
