@@ -20,7 +20,7 @@ from replica.consensus.interface import Command, Event, Footprint, Reason, Rejec
 from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
-from replica.driver.scheduler import DEFERRAL_S, Probes, Scheduler, SchedulerLimits
+from replica.driver.scheduler import Probes, Scheduler, SchedulerLimits
 from replica.kv.batches import pack_payload
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
@@ -32,6 +32,7 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.peering.learners import Learners
 
 from .applier import Applier, ResultCallback
+from .deferral import DeferralPolicy
 from .interfaces import LoopHooks, Network, Writer
 from .per_key import PerKeyApplier
 
@@ -119,6 +120,7 @@ class MainLoop:
         """The loop has stopped permanently. Set only by `halt`."""
         self._protocol_timer: asyncio.Handle | None = None
         self._deferral_timer: asyncio.Handle | None = None
+        self._deferral = DeferralPolicy()
         self._commits: list[asyncio.Future[None]] = []
         """The futures of `commit` whose writes are not submitted yet."""
         self._idle: asyncio.Future[None] | None = None
@@ -376,7 +378,9 @@ class MainLoop:
         )
 
     def _set_deferral_timer(self) -> None:
-        self._deferral_timer = self._events.call_later(DEFERRAL_S, self._handle, self.scheduler.on_deferral_timer)
+        reads, applied = self._metrics.reads_served, self._metrics.operations_applied
+        delay_s = self._deferral.choose_delay_s(self._clock(), reads=reads, applied=applied)
+        self._deferral_timer = self._events.call_later(delay_s, self._handle, self.scheduler.on_deferral_timer)
 
     # ---------------------------------------------------------------------------------------------------------- pausing
 

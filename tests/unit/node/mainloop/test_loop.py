@@ -26,9 +26,14 @@ from replica.driver.scheduler import EAGER_APPLY_OPERATIONS
 from replica.kv import batches, history
 from replica.kv import operations as kv
 from replica.kv.layout import HISTORY
+from replica.node.mainloop.deferral import DeferralPolicy
 from replica.wire import typed as wire
 from tests.support.nodes import eventually
 from tests.unit.node.mainloop.loop_support import LoopFixture, Note, Say, run_callbacks
+
+
+def set_deferral(monkeypatch, delay_s):
+    monkeypatch.setattr(DeferralPolicy, "choose_delay_s", lambda *_, **__: delay_s)
 
 
 async def test_independent_messages_are_sent_before_the_commit_and_dependent_ones_after_it():
@@ -74,7 +79,7 @@ async def test_the_skip_count_for_tracing_spans_batches():
 
 
 async def test_a_deferred_persisted_event_joins_the_next_iteration(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    set_deferral(monkeypatch, 60.0)
     fixture = LoopFixture()
     fixture.protocol.patient = True
     for _ in range(3):
@@ -87,7 +92,7 @@ async def test_a_deferred_persisted_event_joins_the_next_iteration(monkeypatch):
 
 
 async def test_a_deferred_persisted_event_is_delivered_without_further_input(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.001)
+    set_deferral(monkeypatch, 0.001)
     fixture = LoopFixture()
     fixture.protocol.patient = True
     outcomes = fixture.put(b"key")
@@ -96,7 +101,7 @@ async def test_a_deferred_persisted_event_is_delivered_without_further_input(mon
 
 
 async def test_a_large_foreign_command_is_applied_sooner_than_a_small_one(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    set_deferral(monkeypatch, 60.0)
     fixture = LoopFixture()
     put = kv.Put(b"key", b"value")
     delivered = [
@@ -117,7 +122,7 @@ async def test_a_large_foreign_command_is_applied_sooner_than_a_small_one(monkey
 
 
 async def test_deferrable_messages_join_the_next_iteration(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    set_deferral(monkeypatch, 60.0)
     fixture = LoopFixture()
     fixture.protocol.deferrable_words = {"late vote"}
     fixture.loop.received(2, [Say("late vote")])
@@ -129,7 +134,7 @@ async def test_deferrable_messages_join_the_next_iteration(monkeypatch):
 
 
 async def test_deferrable_messages_are_processed_after_a_timeout(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.001)
+    set_deferral(monkeypatch, 0.001)
     fixture = LoopFixture()
     fixture.protocol.deferrable_words = {"late vote"}
     fixture.loop.received(2, [Say("late vote")])
@@ -414,7 +419,7 @@ async def test_a_vote_is_sent_before_applying_unless_a_client_waits():
 
 
 async def test_a_command_without_a_local_waiter_is_applied_in_the_background(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.0)
+    set_deferral(monkeypatch, 0.0)
     fixture = LoopFixture("thread")
 
     fixture.loop.propose(foreign_put())
@@ -425,7 +430,7 @@ async def test_a_command_without_a_local_waiter_is_applied_in_the_background(mon
 
 @pytest.mark.parametrize("waits", ["a read", "a waiter on a condition"])
 async def test_a_deferred_apply_runs_at_once_when_a_waiter_appears(monkeypatch, waits):
-    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 3600.0)
+    set_deferral(monkeypatch, 3600.0)
     fixture = LoopFixture("thread")
     fixture.loop.propose(foreign_put())
     await run_callbacks()
