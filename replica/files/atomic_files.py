@@ -67,13 +67,19 @@ class AtomicFile:
             self.close()
             raise
 
-    def commit(self) -> None:
-        """Close the file and put it in place."""
+    def commit(self, *, exclusive: bool = False) -> None:
+        """Close the file and put it in place. With ``exclusive``, which needs hard links, `FileExistsError` is raised
+        if there is one.
+        """
         if self._durable:
             self.file.flush()
             flush(self.file.fileno())
         self.file.close()
-        os.replace(self.temporary, self.path)
+        if exclusive:
+            os.link(self.temporary, self.path)
+            os.unlink(self.temporary)
+        else:
+            os.replace(self.temporary, self.path)
         self._unlink_on_close = False
         if self._durable:
             self._flush_directory(self._directory)

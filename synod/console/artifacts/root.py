@@ -170,6 +170,12 @@ class ArtifactRoot:
         path = self.check_new_file(path)
         return PendingFile(self.s3.stream(path, size) if self.s3 else _StagedUpload(self._backend, path))
 
+    def create_exclusive(self, path: str) -> PendingFile:
+        """Like `create` in a local root, for a path that `check_new_file` has passed. It replaces nothing: if the path
+        is taken by then, `PendingFile.commit` raises `FileExistsError`.
+        """
+        return PendingFile(_StagedUpload(self._backend, self._check(path), exclusive=True))
+
     def check_new_file(self, path: str) -> str:
         """Like `check_path`, and check that no directory is at the path and no file above it."""
         path = self._check(path)
@@ -224,15 +230,15 @@ class PendingFile:
 class _StagedUpload:
     """An upload that is buffered in a temporary file."""
 
-    def __init__(self, backend: _LocalFiles | _RemoteFiles, path: str) -> None:
-        self._backend, self._path = backend, path
+    def __init__(self, backend: _LocalFiles | _RemoteFiles, path: str, *, exclusive: bool = False) -> None:
+        self._backend, self._path, self._exclusive = backend, path, exclusive
         self._staged = backend.stage(path)
 
     def write(self, chunk: bytes | bytearray) -> None:
         self._staged.file.write(chunk)
 
     def commit(self) -> None:
-        self._backend.publish(self._staged, self._path)
+        self._backend.publish(self._staged, self._path, exclusive=self._exclusive)
 
     def close(self) -> None:
         self._staged.close()
@@ -301,8 +307,8 @@ class _LocalFiles:
     def stage(self, path: str) -> AtomicFile:
         return create_file(self._resolve(path))
 
-    def publish(self, staged: AtomicFile, path: str) -> None:
-        staged.commit()
+    def publish(self, staged: AtomicFile, path: str, *, exclusive: bool) -> None:
+        staged.commit(exclusive=exclusive)
         directory, (sibling, identity) = os.path.dirname(staged.path), self._last_published
         # Any of the directories may be new, unless a file for which they were all flushed is still there.
         if identity and os.path.dirname(sibling) == directory and _identify(sibling) == identity:
@@ -359,7 +365,8 @@ class _RemoteFiles:
         # Never committed: only its temporary file is uploaded.
         return AtomicFile(os.path.join(tempfile.gettempdir(), secrets.token_hex(8)), mode=0o600)
 
-    def publish(self, staged: AtomicFile, path: str) -> None:
+    def publish(self, staged: AtomicFile, path: str, *, exclusive: bool) -> None:
+        assert not exclusive, "not every object store can refuse to replace a file"
         staged.file.flush()
         remote.put_file(self._source.child(path), os.fspath(staged.temporary))
 

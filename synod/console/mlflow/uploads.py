@@ -37,6 +37,7 @@ from synod.metadata.traces.replacements import is_uploaded_spans, note_replaceme
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
 from synod.metadata.uploads.files import require_write_access, unregister_model_files
 from synod.metadata.uploads.manifests import check_deletion, follow_deletion, versions_prefix
+from synod.metadata.uploads.new_files import NewFileUpload
 from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
 DIGEST_WAIT_S: Final = 5.0
@@ -72,7 +73,7 @@ class ArtifactUploads:
             if len(buffer) >= STREAM_BYTES:
                 break
         else:  # a small file needs no check before its transfer, which saves a round
-            await upload.replace(partial(_write_file, self._root, buffer))
+            await upload.store(buffer)
             return
         file = _HashedFile(await asyncio.to_thread(self._root.create, await upload.check(), size), size)
         try:
@@ -170,13 +171,18 @@ class Upload:
         self._follows_sibling = False
         """Whether a new file has just been stored in the same directory."""
         known = last.reads if last and last.path != path else None  # they show their own file as locked
+        self._new_file_reads: tuple[list[bytes], KnownReads] | None = None
+        """The arguments of `NewFileUpload.run`, if the file is probably new and the root can create it exclusively."""
         prefetch = [self._backend.keys.external(file.name), *file_keys(self._backend, file)] if file else []
         if file and last and known and (run := known.keys.get(prefetch[0])):
             run_key, record_key = run_keys(self._backend, int(run.value), file.inner, f"/{path}")
             prefetch += run_key, record_key
             if last.was_new:
                 self._follows_sibling = dirname(last.path) == dirname(path)
-                known = known.assuming_absent((self._backend.keys.registration(file), record_key))
+                own_keys = [self._backend.keys.registration(file), record_key]
+                if root.is_local:
+                    self._new_file_reads = [*own_keys, self._backend.keys.condemnation(file.group)], known
+                known = known.assuming_absent(own_keys)
         self._known_revision = known.revision if known else 0
         self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
@@ -188,6 +194,31 @@ class Upload:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
         await self._lock.check()
         return self._stored
+
+    async def store(self, content: bytearray) -> None:
+        """Write and record a file that is in memory."""
+        if self._new_file_reads is None:
+            await self.replace(partial(_write_file, self._root, content))
+        else:
+            # A cancelled request must not leave the file without its record.
+            await asyncio.shield(self._store_new(content, *self._new_file_reads))
+
+    async def _store_new(self, content: bytearray, keys: list[bytes], known: KnownReads) -> None:
+        create = partial(_create_file, self._root, content)
+        upload = NewFileUpload(self._backend, self._choose, lambda: asyncio.to_thread(create, self._stored))
+        if await upload.run(keys, known):
+            self._remember(upload.known)
+            return
+        created = self._stored if upload.created else ""
+        self._lock.created, self._lock.known = upload.created, None
+        # The file that is there now is this upload's, or that of a later one, which a version may have got since.
+        await self.replace(lambda path: create(path) if path == created else _write_file(self._root, content, path))
+
+    def _remember(self, known: KnownReads | None) -> None:
+        if self._run_file and known:
+            registration = known.keys.get(self._backend.keys.registration(self._run_file))
+            was_new = registration is not None and registration.version == 1
+            self._recent[self._run_file.name] = _LastUpload(self._path, known, was_new)
 
     async def replace(self, write: Callable[[str], Content | None], wait_s: float | None = DIGEST_WAIT_S) -> None:
         """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads."""
@@ -208,10 +239,7 @@ class Upload:
                 if await self._lock.release(None, is_stored=False):
                     await self._digests.run(self._record_digest(), self._stored, wait_s)
             raise
-        if self._run_file and self._lock.known:
-            registration = self._lock.known.keys.get(self._backend.keys.registration(self._run_file))
-            was_new = registration is not None and registration.version == 1
-            self._recent[self._run_file.name] = _LastUpload(self._path, self._lock.known, was_new)
+        self._remember(self._lock.known)
         if old_spans is not None:
             await note_replacement(self._store.traces, self._stored)
         if is_unread:
@@ -301,7 +329,19 @@ class _HashedFile:
 
 
 def _write_file(root: ArtifactRoot, content: bytearray, path: str) -> Content:
-    file = _HashedFile(root.create(path, len(content)), len(content))
+    return _commit_content(root.create(path, len(content)), content)
+
+
+def _create_file(root: ArtifactRoot, content: bytearray, path: str) -> Content | None:
+    """Write a file, or return None if the path is taken."""
+    try:
+        return _commit_content(root.create_exclusive(path), content)
+    except FileExistsError:
+        return None
+
+
+def _commit_content(pending: PendingFile, content: bytearray) -> Content:
+    file = _HashedFile(pending, len(content))
     try:
         file.write(content)
         return file.commit()

@@ -148,11 +148,13 @@ class Database:
         self.uploads_spool = False
         """A spooled run has trained already, so it gets the store that it names, even under a mistaken prefix."""
         options = store.options
-        self.user: str | None = None if options.token or options.user or options.tls_certificate else ""
+        self.is_anonymous = not (options.token or options.user or options.tls_certificate)
+        """The replicas allow such a client either everything or nothing."""
+        self.user: str | None = "" if self.is_anonymous else None
         """The authenticated user, for the audit log; None until the first audited write has asked a replica."""
         self.token = ""
         """The name of that user's token, if it has used one."""
-        self.pins = PinReader(self, is_anonymous=self.user is not None)
+        self.pins = PinReader(self, is_anonymous=self.is_anonymous)
         self.guard_registry: Callable[[TransactionBuilder], Awaitable[None]] | None = None
         """Called for each transaction with `TransactionBuilder.registry_changes`, once it is built."""
         self.run_migration: Callable[[], Awaitable[object]] | None = None

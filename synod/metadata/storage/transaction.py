@@ -125,6 +125,11 @@ class TransactionBuilder:
         """Return what this attempt has read and used."""
         return KnownReads(self.revision, self.read_set.items, self._prefix_cache)
 
+    async def read_again(self, known: KnownReads) -> KnownReads:
+        """Return the keys and prefixes of an earlier transaction as of this one's revision. It takes one message."""
+        await asyncio.gather(self.prefetch(known.keys), self.prefetch_prefixes(list(known.prefixes)))
+        return KnownReads(self.revision, self._read_cache, self._prefix_cache)
+
     def cached(self, key: bytes) -> KeyValue | None:
         """Return a key's item if this attempt has read it."""
         return self._read_cache.get(key)

@@ -89,6 +89,10 @@ class FileLock:
         self._id = secrets.token_hex(8)
         self.target = UploadTarget("")
         """Known once the lock is held."""
+        self.created = ""
+        """The URI of the file, if a `NewFileUpload` has created it. It was allowed then, and is recorded even if a
+        protected version has claimed its directory since, as it would be if it had held the lock.
+        """
         self._path: FilePath | None = None
         """None if the store has no record of the file, and so needs no lock."""
 
@@ -149,7 +153,7 @@ class FileLock:
             return target, None, None
         record = await read_upload(backend, txn, target.run, target.uri)
         ids = await find_references(backend, txn, path)
-        holders = await require_mutable(backend, txn, path, ids, target.copies)
+        holders = [] if target.uri == self.created else await require_mutable(backend, txn, path, ids, target.copies)
         is_known = bool(target.run or record or holders)
         if (registration := await register_upload(backend, txn, target.uri, is_known=is_known)) is None:
             return target, None, None

@@ -4,6 +4,7 @@ import pytest
 
 from replica.access.passwords import password_token
 from replica.client import connect_async
+from synod.console.auth.rights import request_rights
 from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow.api import MlflowStore
 from tests.integration.access.support import add_user, authorization, console_client
@@ -86,3 +87,18 @@ async def test_a_reader_cannot_make_the_console_copy_files(team):
     with pytest.raises(Refused, match="403"):
         await team.register(run, "model")
     assert sorted(contents(team.root)) == [b"native", b"uploaded"]
+
+
+async def test_no_file_appears_if_the_right_to_write_ends_while_its_body_arrives(team):
+    run = await team.new_run()
+    await team.put(run, "first", b"first")
+
+    async def body():
+        yield b"la"
+        await request_rights()  # the console has confirmed them
+        await team.md.store.auth.grant_permission("ann", "read", prefix="a/")
+        yield b"te"
+
+    with pytest.raises(Refused, match="403"):
+        await team.put(run, "second", body())
+    assert contents(team.root) == [b"first"]

@@ -130,3 +130,13 @@ def test_a_user_who_cannot_keep_the_owner_locks_no_reader_out(path, monkeypatch,
     path.chmod(shared)
     write_atomically(path, b"new")
     assert contents(path.parent) == {"file": b"new"}
+
+
+def test_an_exclusive_commit_replaces_nothing_and_leaves_no_temporary_file(path):
+    for name, outcome in (("file", pytest.raises(FileExistsError)), ("new", nullcontext())):
+        staged = AtomicFile(path.with_name(name))
+        staged.file.write(b"new")
+        with outcome:
+            staged.commit(exclusive=True)
+        staged.close()
+    assert {each.name: each.read_bytes() for each in path.parent.iterdir()} == {"file": b"old", "new": b"new"}

@@ -277,16 +277,20 @@ async def test_cached_files_follow_additions_renames_and_deletions(site):
     assert await listed() == "cdefghijkz"
 
 
-async def test_a_small_upload_takes_two_trips_after_another(site):
+async def test_a_small_upload_takes_one_commit_after_another(site):
     scenario = await Scenario("a").create(site.near)
     for name in ("first", "warm", "measured"):
         with site.meter.measure() as cost:
             response = await scenario.send(site.near, f"PUT {FILE}", path=f"{DIRECTORY}/{name}.txt")
-    assert (response.status_code, cost.writes, cost.trips) == (200, 2, 2), cost.log
-    for name, writes in (("first", 3), ("warm", 2)):  # only the first replacement is taken for a new file
+    assert (response.status_code, cost.writes, cost.trips) == (200, 1, 2), cost.log
+    await site.md.store.put("another key", "")
+    with site.meter.measure() as cost:
+        response = await scenario.send(site.near, f"PUT {FILE}", path=f"{DIRECTORY}/beside a writer.txt")
+    assert (response.status_code, cost.writes, cost.trips) == (200, 1, 3), cost.log
+    for name in ("first", "warm"):
         with site.meter.measure() as cost:
             response = await scenario.send(site.near, f"PUT {FILE}", path=f"{DIRECTORY}/{name}.txt")
-        assert (response.status_code, cost.writes) == (200, writes), cost.log
+        assert (response.status_code, cost.writes) == (200, 2), cost.log
 
 
 async def test_an_upload_sees_what_has_changed_since_the_previous_one(site):

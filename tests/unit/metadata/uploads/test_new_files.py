@@ -1,0 +1,148 @@
+"""An upload without a lock is checked before its file appears, and ends as one with a lock would in every race."""
+
+import asyncio
+import contextvars
+import errno
+import hashlib
+import os
+
+import pytest
+
+from replica.client.errors import Unavailable
+from synod.metadata.maintenance.space.collector import FileCollector
+from synod.metadata.uploads import new_files
+from tests.support.file_site import Refused
+from tests.support.space import contents
+from tests.unit.console.artifacts.file_layer_support import site
+
+__all__ = ["site"]
+
+
+@pytest.fixture
+async def run(site):
+    """A run whose next upload needs no lock."""
+    run = await site.new_run()
+    await site.put(run, "model/first", b"first")
+    return run
+
+
+def interrupt(monkeypatch, moment, action):
+    """Await ``action`` once, just before or after the next upload without a lock creates its file."""
+    init, pending = new_files.NewFileUpload.__init__, [action]
+
+    def patched(upload, backend, choose, create):
+        async def interrupted():
+            if moment == "before" and pending:
+                await asyncio.create_task(pending.pop()(), context=context)
+            content = await create()
+            if pending:
+                await asyncio.create_task(pending.pop()(), context=context)
+            return content
+
+        init(upload, backend, choose, interrupted)
+
+    context = contextvars.copy_context()  # outside the upload's transaction
+    monkeypatch.setattr(new_files.NewFileUpload, "__init__", patched)
+    return pending
+
+
+async def assert_recorded(site, run, content):
+    assert await site.tree(run, "model/new") == content
+    assert (await site.md.files(run))["model/new"].digest.endswith(hashlib.sha256(content).hexdigest())
+    assert (await site.md.check_files()).faults == []
+
+
+async def test_the_file_is_recorded_and_collected_with_its_run(site, run):
+    await site.put(run, "model/new", b"new")
+    await assert_recorded(site, run, b"new")
+    assert await site.version(await site.register(run, "model")) == {"first": b"first", "new": b"new"}
+    await site.call("DELETE", "registered-models/delete", name="net")
+    await site.call("POST", "runs/delete", run_id=(await site.md.get(run)).mlflow_id)
+    await site.md.gc(grace_s=0)
+    assert contents(site.root) == []
+
+
+@pytest.mark.parametrize(("moment", "winner"), [("before", b"ours"), ("after", b"theirs")])
+async def test_of_two_uploads_to_a_path_the_later_bytes_have_their_digest(site, run, monkeypatch, moment, winner):
+    pending = interrupt(monkeypatch, moment, lambda: site.put(run, "model/new", b"theirs"))
+    await site.put(run, "model/new", b"ours")
+    assert not pending
+    await assert_recorded(site, run, winner)
+
+
+async def test_it_never_replaces_a_file_that_another_upload_has_recorded_meanwhile(site, run, monkeypatch):
+    async def upload_and_protect():
+        await site.put(run, "model/new", b"theirs")
+        await site.register(run, "model")
+        await site.md.freeze_versions(enabled=True)
+
+    interrupt(monkeypatch, "before", upload_and_protect)
+    with pytest.raises(Refused, match="protects its versions"):
+        await site.put(run, "model/new", b"ours")
+    assert await site.version("net@1") == {"first": b"first", "new": b"theirs"}
+
+
+async def test_a_version_that_was_protected_since_the_previous_upload_gets_no_file(site, run):
+    await site.register(run, "model")
+    await site.md.freeze_versions(enabled=True)
+    with pytest.raises(Refused, match="protects its versions"):
+        await site.put(run, "model/new", b"new")
+    assert contents(site.root) == [b"first"]
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+async def test_a_version_that_is_registered_during_the_upload_gets_its_file(site, run, monkeypatch, moment):
+    await site.md.freeze_versions(enabled=True)
+    pending = interrupt(monkeypatch, moment, lambda: site.register(run, "model"))
+    await site.put(run, "model/new", b"new")
+    assert not pending
+    assert await site.version("net@1") == {"first": b"first", "new": b"new"}
+    await assert_recorded(site, run, b"new")
+
+
+async def test_a_file_that_is_gone_after_a_collection_during_the_upload_is_written_again(site, run, monkeypatch):
+    await site.put(run, "garbage", b"garbage")
+
+    async def collect():
+        await site.md.delete((await site.md.files(run))["garbage"])
+        next(site.root.rglob("new")).unlink()
+
+    interrupt(monkeypatch, "after", collect)
+    await site.put(run, "model/new", b"new")
+    await assert_recorded(site, run, b"new")
+
+
+async def test_no_file_appears_while_its_directory_is_being_collected(site, run, monkeypatch):
+    await site.put(run, "garbage", b"garbage")
+    forget = FileCollector._forget
+
+    async def upload_first(*arguments, **options):
+        with pytest.raises(Refused, match="429"):
+            await site.put(run, "model/new", b"new")
+        await forget(*arguments, **options)
+
+    monkeypatch.setattr(FileCollector, "_forget", upload_first)
+    await site.md.delete((await site.md.files(run))["garbage"])
+    assert contents(site.root) == [b"first"]
+
+
+async def test_the_retry_of_an_upload_that_failed_after_its_file_appeared_records_it(site, run, monkeypatch):
+    async def fail():
+        raise Unavailable("no quorum")
+
+    interrupt(monkeypatch, "after", fail)
+    with pytest.raises(Refused, match="503"):
+        await site.put(run, "model/new", b"lost")
+    assert "model/new" not in await site.md.files(run)
+    await site.put(run, "model/new", b"new")
+    await assert_recorded(site, run, b"new")
+
+
+async def test_a_file_system_without_hard_links_takes_the_upload(site, run, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    monkeypatch.setattr(os, "link", refuse)
+    await site.put(run, "model/new", b"new")
+    await assert_recorded(site, run, b"new")
+    assert sorted(contents(site.root)) == [b"first", b"new"]
