@@ -1,8 +1,8 @@
 """Formats, restores and opens a replica's data directory, and checks it against the configuration.
 
 A directory is formatted only on request (``bootstrap``, ``join``), so an empty or wiped directory is never silently
-mistaken for the replica's data. The request is ignored for a directory that is already formatted. A marker file
-outside the directory keeps a standing ``bootstrap`` from founding the cluster a second time.
+mistaken for the replica's data. The request is ignored for a directory that is already formatted.
+`replica.node.bootstrap_marker` keeps a standing ``bootstrap`` from founding the cluster a second time.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from replica.storage.data_directory import (
     require_finished,
 )
 from replica.storage.disk.environment import is_exhausted, is_full
-from replica.storage.disk.files import make_directory, write_file
 from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
 from replica.storage.snapshots.backup import BackupError
 from replica.storage.upgrade import advertised_level, lock_out_below
 
+from .bootstrap_marker import LOST_DATA_REMEDY, create_before_serving, require_first_bootstrap
 from .config import NodeConfig
 from .config.memory import TIGHT_WAL_BYTES, is_tight
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
@@ -62,11 +62,6 @@ _MISMATCHES = (
 )
 
 PROTOCOL_REMEDY: Final = "change it in the running cluster (`synod protocol switch`), not in the configuration file"
-
-_LOST_DATA_REMEDY: Final = (
-    "If its volume is not mounted, mount it. If its data is lost, replace the member (`synod member replace`), or "
-    "restore a backup if no other member has data."
-)
 
 
 def format_data_directory(
@@ -108,6 +103,7 @@ def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
             fill=seed.fill if seed is not None and seed.has_state else None,
             records=None if seed is None else seed.log_writes(),
             has_quotas=seed is not None and seed.has_quotas,
+            is_founding=config.bootstrap and bool(config.bootstrap_marker),
         )
 
 
@@ -132,7 +128,7 @@ def open_data(config: NodeConfig) -> Storage:
     """
     path = Path(config.data)
     if not is_formatted(path) and (config.bootstrap or config.join):
-        _require_first_bootstrap(config)
+        require_first_bootstrap(config)
         format_data_directory(config)
     sizes: dict[str, Any] = {"log_wal_bytes": TIGHT_WAL_BYTES} if is_tight() else {}
     try:
@@ -149,7 +145,7 @@ def open_data(config: NodeConfig) -> Storage:
         )
     except NotFormatted as error:
         raise BadDataDirectory(
-            f"{error}. {_LOST_DATA_REMEDY} For a new replica, pass --bootstrap to found a cluster, or --join to be "
+            f"{error}. {LOST_DATA_REMEDY} For a new replica, pass --bootstrap to found a cluster, or --join to be "
             "added to a running one. In a file or a variable, `bootstrap` does not found a cluster of one member"
         ) from error
     except StorageError as error:
@@ -162,7 +158,7 @@ def open_data(config: NodeConfig) -> Storage:
         raise BadDataDirectory(f"{path}: cannot be opened: {error.strerror or error}") from error
     assert identity.disk == storage.identity.disk
     try:
-        _create_bootstrap_marker(config)
+        create_before_serving(config)
         if storage.manifest is not None:
             _check_pinned(config, storage.manifest.configuration)
             _upgrade_embedded(storage, storage.manifest.configuration)
@@ -170,44 +166,6 @@ def open_data(config: NodeConfig) -> Storage:
         storage.close()
         raise
     return storage
-
-
-def _require_first_bootstrap(config: NodeConfig) -> None:
-    """Raise `BadDataDirectory` if ``bootstrap`` would give empty data to a replica that has had data before.
-
-    Other members would refuse it, but not if they have lost their data too.
-    """
-    if not (config.bootstrap and config.bootstrap_marker):
-        return
-    with _marker_errors(config):
-        try:
-            Path(config.bootstrap_marker).stat()
-        except (FileNotFoundError, NotADirectoryError):
-            return
-    raise BadDataDirectory(
-        f"{config.data} has no data, but this replica has run before, so nothing was formatted. {_LOST_DATA_REMEDY} "
-        f"To found a new, empty cluster, delete {config.bootstrap_marker}"
-    )
-
-
-def _create_bootstrap_marker(config: NodeConfig) -> None:
-    """Record outside the data directory that the replica has data. Raises `BadDataDirectory`."""
-    marker = Path(config.bootstrap_marker)
-    with _marker_errors(config):
-        if config.bootstrap_marker and not marker.is_file():
-            make_directory(marker.parent)
-            write_file(marker, b"")
-
-
-@contextmanager
-def _marker_errors(config: NodeConfig) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise BadDataDirectory(
-            f"bootstrap_marker: {config.bootstrap_marker}: {error.strerror or error}; the replica has not started: "
-            "name a file in a directory that it can write to"
-        ) from error
 
 
 def _upgrade_embedded(storage: Storage, configuration: Configuration) -> None:

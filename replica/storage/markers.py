@@ -1,4 +1,4 @@
-"""Marker files that keep a replica from starting on a data directory that diverged or was rolled back."""
+"""Marker files that keep a replica from starting on a data directory that is not fit to serve."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ class Marker(Enum):
     """A peer detected that the directory is an older copy of itself (`replica.storage.rollback`), or a new one."""
     DIVERGED = "OUTVOTED"
     """The state differs from that of a majority of the members (`replica.kv.fingerprints`)."""
+    FOUNDING = "FOUNDING"
+    """The directory is a new founder's, which may not serve without its marker (`replica.node.bootstrap_marker`)."""
 
     def write(self, directory: Path, reason: str) -> None:
         """Set the marker durably."""

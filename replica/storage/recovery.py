@@ -70,12 +70,13 @@ def format_storage(
     fill: Callable[[LmdbStore], object] | None = None,
     records: Iterator[Write] | None = None,
     has_quotas: bool = False,
+    is_founding: bool = False,
 ) -> Identity:
     """Format ``path`` for a new replica, and return its identity.
 
     ``manifest`` holds a new cluster's first configuration. It is None for a joining replica, which receives one with a
     snapshot. ``fill`` writes a new cluster's initial state, and must write the same on every replica; if it raises, the
-    directory stays unformatted. ``records`` are the first of the log.
+    directory stays unformatted. ``records`` are the first of the log. ``is_founding`` sets `Marker.FOUNDING`.
 
     Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
@@ -85,6 +86,8 @@ def format_storage(
     identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else newest)
 
     def prepare(directory: DataDirectory) -> None:
+        if is_founding:
+            Marker.FOUNDING.write(directory.path, "this founder has not created its bootstrap marker yet")
         initial = manifest
         if manifest is not None and fill is not None:
             initial = _write_initial_snapshot(directory, manifest, fill)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -37,6 +38,9 @@ COMPACTION_SAMPLES_MAX: Final = 100_000
 
 SPARE_INTERVAL_MS_MAX: Final = 20
 """Heartbeats are delayed too, so this must stay far below an election timeout."""
+
+CONFIG_MAP_MARKER: Final = re.compile(r"configmap:(?P<name>[a-z0-9][a-z0-9.-]*)/(?!format$)(?P<key>[\w.-]+)", re.ASCII)
+"""A ``bootstrap_marker`` that is the key of a ConfigMap (`replica.node.config_map_marker`)."""
 
 
 def _check_console(config: NodeConfig) -> None:
@@ -80,6 +84,7 @@ def validate(config: NodeConfig) -> None:
         raise ConfigurationError(f"log.metrics_every_s: {config.log.metrics_every_s} is negative (0: never)")
     if config.bootstrap and config.join:
         raise ConfigurationError("join: a replica is either bootstrapped or joins, not both")
+    _check_bootstrap_marker(config.bootstrap_marker)
     _check_members(config.members)
     if not config.members:
         raise ConfigurationError("members: at least one replica is required")
@@ -195,6 +200,13 @@ def _check_oidc(oidc: OidcConfig) -> None:
         raise ConfigurationError(f"security.oidc.issuer: {error}") from None
     except ValueError as error:
         raise ConfigurationError(f"security.oidc.groups: {error}") from None
+
+
+def _check_bootstrap_marker(marker: str) -> None:
+    if marker.startswith("configmap:") and not CONFIG_MAP_MARKER.fullmatch(marker):
+        raise ConfigurationError(
+            f"bootstrap_marker: {marker!r} is not configmap:NAME/KEY, with a key other than `format`"
+        )
 
 
 def _check_members(members: Sequence[MemberConfig]) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import click
 
+from replica.node import bootstrap_marker
 from replica.node.config import NodeConfig
 from replica.node.config.memory import is_tight
 from replica.node.errors import NodeFailure
@@ -77,6 +78,7 @@ async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig], make_gate
         replica.failed,
         asyncio.ensure_future(_announce_ready(replica)),
         asyncio.ensure_future(collect_periodically()),
+        asyncio.ensure_future(bootstrap_marker.create_in_background(config, logger.warning)),
     ]
     if config.console.listen:
         waiting.append(asyncio.ensure_future(supervise_console(config, replica.client_port, logger)))

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from replica.consensus.interface import ConfigurationError
 from replica.node.config import NodeConfig, load_config
 from replica.node.errors import BadDataDirectory
 from replica.node.startup import format_data_directory, open_data
@@ -61,6 +62,12 @@ def test_a_replica_does_not_start_without_its_marker(data, marker):
     marker.parent.unlink()
     open_data(config).close()
     assert marker.exists()
+
+
+@pytest.mark.parametrize("marker", ["configmap:markers", "configmap:markers/$(POD)", "configmap:markers/format"])
+def test_a_malformed_config_map_marker_is_not_taken_for_a_file(data, marker):
+    with pytest.raises(ConfigurationError, match="configmap:NAME/KEY"):
+        configure(data, bootstrap_marker=marker)
 
 
 def test_a_missing_directory_is_first_taken_for_an_unmounted_volume(data):
