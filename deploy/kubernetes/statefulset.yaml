@@ -21,7 +21,8 @@ spec:
         prometheus.io/port: "7201"
     spec:
       terminationGracePeriodSeconds: 30
-      automountServiceAccountToken: false
+      serviceAccountName: synod-replica
+      automountServiceAccountToken: false # the volume `account` gives the token to the replica alone
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -56,12 +57,18 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: POD
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
             - name: SYNOD_CLUSTER
               value: kubernetes
             - name: SYNOD_DATA
               value: /data/replica # not the volume's root, which may hold lost+found
             - name: SYNOD_BOOTSTRAP
-              value: "true" # an empty volume is formatted; existing data is kept
+              value: "true" # only a pod's first start formats an empty volume: see SYNOD_BOOTSTRAP_MARKER
+            - name: SYNOD_BOOTSTRAP_MARKER
+              value: configmap:synod-markers/$(POD)
             - name: SYNOD_MEMBERS
               value: "\
                 1=synod-0.synod-replicas.$(NAMESPACE).svc:7101/synod-0.synod-replicas.$(NAMESPACE).svc:7001,\
@@ -126,7 +133,22 @@ spec:
             - name: ids
               mountPath: /etc/synod/ids
               readOnly: true
+            - name: account
+              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              readOnly: true
       volumes:
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef:
+                        fieldPath: metadata.namespace
         - name: ids
           configMap:
             name: synod-ids

@@ -23,6 +23,15 @@ NAME = "node"
 ADDRESS = "10.99.0.1"
 PODS = "10.244.0.0/24"
 
+API_SERVER_FLAGS = (
+    "--kubelet-preferred-address-types=InternalIP",
+    "--authorization-mode=RBAC",
+    "--bind-address=0.0.0.0",  # of the private network namespace
+    f"--advertise-address={ADDRESS}",
+    "--endpoint-reconciler-type=master-count",
+)
+"""The API server reaches the kubelet, and pods reach the API server with their service accounts' rights."""
+
 PROGRAMS = ("kubelet", "kube-scheduler", "kube-proxy", "coredns", "containerd", "ctr", "runc", "iptables", "ip")
 CNI_DIRECTORIES = (Path("/opt/cni/bin"), Path("/usr/lib/cni"))
 

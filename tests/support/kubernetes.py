@@ -34,6 +34,9 @@ needs_kubernetes = pytest.mark.skipif(
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 
+SERVICE_ADDRESS = "10.96.0.1"
+"""Where pods reach the API server: the first address of the Services' range."""
+
 TIMEOUT_S = 180.0
 """How long a condition may take on a busy machine. Nothing is measured against it."""
 
@@ -71,7 +74,8 @@ class ControlPlane:
         self._etcd_tls = etcd_tls
         self._flags = flags
         (self._port,) = free_ports(1)
-        self._serving = CertificateAuthority(directory / "certificates").replica(1, ("127.0.0.1", "localhost"))
+        hosts = ("127.0.0.1", "localhost", SERVICE_ADDRESS)
+        self._serving = CertificateAuthority(directory / "certificates").replica(1, hosts)
         ca, token = directory / "certificates" / "authority.pem", secrets.token_hex(16)
         url = f"https://127.0.0.1:{self._port}"
         self._write_credentials(url, ca, token)

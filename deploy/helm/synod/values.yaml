@@ -89,6 +89,9 @@ networkPolicy:
   # The pods reach only each other, DNS, and what the rules in `egress` allow, such as S3 and the identity provider.
   restrictEgress: false
   egress: []
+  # Required with restrictEgress: the rules by which the replicas alone reach the Kubernetes API, such as
+  # [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 6443}]}]. See `kubectl get endpointslice kubernetes -n default`.
+  apiServer: []
 
 tls:
   enabled: true

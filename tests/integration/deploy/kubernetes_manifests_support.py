@@ -15,7 +15,7 @@ PODS = ["synod-0", "synod-1", "synod-2"]
 
 CONTROLLERS = (
     "serviceaccount,statefulset,disruption,garbagecollector,endpointslice,nodelifecycle,"
-    "persistentvolume-binder,pvc-protection,pv-protection,job,deployment,replicaset"
+    "persistentvolume-binder,pvc-protection,pv-protection,job,deployment,replicaset,root-ca-cert-publisher"
 )
 
 
@@ -65,7 +65,9 @@ async def restricted_namespace(directory, **options):
     try:
         store.up(timeout_s=kubernetes.TIMEOUT_S)
         async with control_plane(directory, store.endpoints, controller_manager=False, **options) as kube:
-            await kube.start_controller_manager(flags=[f"--controllers={CONTROLLERS}", "--leader-elect=false"])
+            root_ca = f"--root-ca-file={directory / 'certificates' / 'authority.pem'}"
+            flags = [f"--controllers={CONTROLLERS}", "--leader-elect=false", root_ca]
+            await kube.start_controller_manager(flags=flags)
             labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
             await kube.create("/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
             await wait_for(lambda: kube.exists(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"), "an account")

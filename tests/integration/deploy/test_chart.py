@@ -1,6 +1,7 @@
 """Tests of the Helm chart: what it renders, and its life on a real API server, where no pod runs."""
 
 import base64
+import copy
 import hashlib
 import json
 import os
@@ -27,6 +28,8 @@ pytestmark = [pytest.mark.peers, needs_helm]
 IMAGE = "image.repository=synod,image.tag=test"
 GIVEN = "tls.existingSecrets.replicas=mine,tls.existingSecrets.console=theirs,auth.existingSecret=tokens"
 SSO = "ingress.host=ml.test,oidc.issuer=https://id.test,oidc.clientId=synod,oidc.groups={ml=vision:writer}"
+API_SERVER = "networkPolicy.apiServer[0].to[0].ipBlock.cidr=10.0.0.1/32,networkPolicy.apiServer[0].ports[0].port=6443"
+RESTRICTED_EGRESS = "networkPolicy.enabled=true,networkPolicy.restrictEgress=true"
 ALLOW_MISSING = "--allow-missing-external"
 
 
@@ -67,8 +70,21 @@ def released_chart(directory):
     return directory / "deploy/helm/synod"
 
 
+def without_markers(stateful_set):
+    """Return the StatefulSet's spec without what its replicas need for their bootstrap markers."""
+    spec = copy.deepcopy(stateful_set)
+    pod = spec["template"]["spec"]
+    (replica,) = pod["containers"]
+    for field in ("serviceAccountName", "serviceAccount"):
+        pod.pop(field, None)
+    for owner, field in ((pod, "volumes"), (replica, "volumeMounts"), (replica, "env")):
+        owner[field] = [each for each in owner[field] if each["name"] not in {"account", "SYNOD_BOOTSTRAP_MARKER"}]
+    return spec
+
+
 def variables_of(resource):
-    return {each["name"]: each.get("value") for each in pod_of(resource)["containers"][0]["env"]}
+    variables = pod_of(resource)["containers"][0]["env"]
+    return {each["name"]: each.get("value", "").replace("$(POD)", "synod-0") for each in variables}
 
 
 @pytest.mark.parametrize(
@@ -92,6 +108,8 @@ def variables_of(resource):
         ("podLabels.synod-founders=five", "selects by it"),
         ("paused=true,replica.partition=1", "would keep running"),
         ("networkPolicy.egress[0].ports[0].port=443", "needs networkPolicy.restrictEgress"),
+        (RESTRICTED_EGRESS, "needs networkPolicy.apiServer"),
+        ("replica.settings.bootstrap_marker=", "the chart manages"),
         (f"{SSO},ingress.host=", "redirect URI"),
     ],
 )
@@ -149,7 +167,6 @@ def test_a_replica_starts_with_tls_and_a_token_file_or_not_at_all(tmp_path):
         hashlib.sha256(each.encode()).hexdigest() for each in tokens.values()
     ]
     variables = variables_of(rendered["StatefulSet/synod"])
-    variables["SYNOD_ADVERTISE_CLIENT"] = variables["SYNOD_ADVERTISE_CLIENT"].replace("$(POD)", "synod-0")
     flags = {"cluster": "c", "replica": "1", "members": start("synod-0").stdout.split()[-1]}
     config = load_config(None, environment=variables, flags=flags)
     assert all((config.security.tokens, config.security.client.certificate, config.security.peer.authority))
@@ -272,10 +289,22 @@ def test_the_network_policies_open_each_port_to_its_clients_only():
     }
 
 
+def test_only_the_replicas_get_a_token_and_a_route_to_the_api_server():
+    rendered = render(GIVEN, "auth.strictLeases=true", RESTRICTED_EGRESS, API_SERVER)
+    pods = {name: pod["spec"] for name, pod in pods_by_component(rendered).items()}
+    assert not any(pod["automountServiceAccountToken"] for pod in pods.values())
+    assert [name for name, pod in pods.items() if "serviceAccountToken" in json.dumps(pod)] == ["replica"]
+    assert [name for name, pod in pods.items() if pod["serviceAccountName"] == "synod-replica"] == ["replica"]
+    (policy,) = [each["spec"] for each in of_kind(rendered, "NetworkPolicy") if "10.0.0.1" in json.dumps(each)]
+    assert policy["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == "replica"
+    assert "Egress" in policy["policyTypes"]
+    assert policy["egress"] == [{"to": [{"ipBlock": {"cidr": "10.0.0.1/32"}}], "ports": [{"port": 6443}]}]
+
+
 def test_single_sign_on_configures_replicas_and_consoles_and_only_consoles_get_the_secret():
     options = r"oidc.groups[1]=cn=leads\,ou=ml=vision:maintainer,oidc.rolesTtlSeconds=7776000,oidc.existingSecret=idp"
     rendered = render(GIVEN, SSO, options, "oidc.scopes={openid,groups},external.host=kv.test,auth.strictLeases=true")
-    variables = variables_of(rendered["StatefulSet/synod"]) | {"SYNOD_ADVERTISE_CLIENT": "h:2"}
+    variables = variables_of(rendered["StatefulSet/synod"])
     flags = {"cluster": "c", "replica": "1", "members": "1=h:1/h:2"}
     oidc = load_config(None, environment=variables, flags=flags).security.oidc
     assert (oidc.issuer, oidc.client_id, oidc.roles_ttl_s) == ("https://id.test", "synod", 7776000)
@@ -308,6 +337,9 @@ def test_a_new_installation_allows_missing_external_files(settings, allowed):
 def test_the_values_of_the_last_release_render_the_same_resources(tmp_path, settings):
     before, after = (render(GIVEN, settings, chart=chart) for chart in (released_chart(tmp_path), CHART))
     before["ConfigMap/synod-members"]["data"].setdefault("allowMissingExternal", "false")
+    for kind in ("ServiceAccount", "Role", "RoleBinding"):
+        del after[f"{kind}/synod-replica"]
+    after["StatefulSet/synod"]["spec"] = without_markers(after["StatefulSet/synod"]["spec"])
     (replica,) = pod_of(after["StatefulSet/synod"])["containers"]
     replica["env"] = [each for each in replica["env"] if each["name"] != "SYNOD_SECURITY_ALLOW_ANONYMOUS"]
     for name, resource in after.items():
@@ -445,40 +477,6 @@ async def test_install_upgrade_and_uninstall_keep_the_data_and_the_secrets(tmp_p
 
 @needs_kubernetes
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("replicas", [1, 3])
-async def test_a_founder_that_has_served_never_bootstraps_again(tmp_path, replicas):
-    async with restricted_namespace(tmp_path) as kubectl:
-        shell = Shell(tmp_path / "operator", kubectl.kube.kubeconfig)
-        shell(f"kubectl config set-context --current --namespace {NAMESPACE}")
-        release = f"synod deploy/helm/synod --set {IMAGE},replicas={replicas}"
-
-        def bootstrapping():
-            flags = shell.get("configmaps")["ConfigMap/synod-members"]["data"]
-            return [pod for pod in range(replicas) if "--bootstrap" in flags[f"synod-{pod}.serve"]]
-
-        async def make_the_first_pod_ready():
-            async def exists():
-                return "Pod/synod-0" in shell.get("pods")
-
-            await wait_for(exists, "the first pod")
-            ready = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
-            shell(f"kubectl patch pod synod-0 --subresource status --patch '{ready}'")
-
-        shell(f"helm install {release},paused=true")
-        await make_the_first_pod_ready()  # a paused pod has no probe, and no data
-        shell(f"helm upgrade {release}")
-        assert bootstrapping() == list(range(replicas))
-        shell("kubectl delete pod synod-0 --ignore-not-found")
-        await make_the_first_pod_ready()
-        shell(f"helm upgrade {release}")
-        assert bootstrapping() == list(range(1, replicas))
-        shell("helm uninstall synod --wait --cascade foreground")
-        shell(f"helm install {release}")
-        assert bootstrapping() == list(range(1, replicas))
-
-
-@needs_kubernetes
-@pytest.mark.timeout(900)
 async def test_an_upgraded_release_takes_the_new_values_and_its_ca_survives_the_kubernetes_cluster(tmp_path):
     async with restricted_namespace(tmp_path) as kubectl:
         shell = Shell(tmp_path / "operator", kubectl.kube.kubeconfig)
@@ -495,9 +493,10 @@ async def test_an_upgraded_release_takes_the_new_values_and_its_ca_survives_the_
         for name, spec in before.items():
             if name.startswith("CronJob/"):
                 spec["jobTemplate"]["spec"]["activeDeadlineSeconds"] = 21600
-        assert state() == before
+        after = state()
+        assert after | {"StatefulSet/synod": without_markers(after["StatefulSet/synod"])} == before
 
-        policy = "networkPolicy.enabled=true,networkPolicy.restrictEgress=true"
+        policy = f"{RESTRICTED_EGRESS},{API_SERVER}"
         shell(f"{upgrade} --set '{SSO},{policy},external.host=kv.test,replica.partition=2,auth.strictLeases=true'")
         assert len(shell.get("networkpolicies")) == 3
         assert state()["StatefulSet/synod"]["updateStrategy"]["rollingUpdate"]["partition"] == 2

@@ -418,7 +418,7 @@ def use_the_nodes_dns(directory):
 async def run_on_a_node(directory, image, sandbox, scenario):
     kubelet.prepare_namespaces(directory)
     use_the_nodes_dns(directory)
-    flags = ["--kubelet-preferred-address-types=InternalIP", restricted_everywhere(directory)]
+    flags = [*kubelet.API_SERVER_FLAGS, restricted_everywhere(directory)]
     async with restricted_namespace(directory, flags=flags) as kubectl:
         await kubelet.start_node(kubectl.kube, directory / "images.tar", sandbox)
         await create_volumes(kubectl.kube, 9)

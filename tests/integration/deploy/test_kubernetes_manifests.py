@@ -47,9 +47,9 @@ def test_on_a_kubelet_data_survives_a_deleted_pod_and_a_lost_volume(image, tmp_p
 
 async def run_on_a_node(directory, image, sandbox):
     kubelet.prepare_namespaces(directory)
-    async with restricted_namespace(directory, flags=["--kubelet-preferred-address-types=InternalIP"]) as kubectl:
+    async with restricted_namespace(directory, flags=kubelet.API_SERVER_FLAGS) as kubectl:
         await kubelet.start_node(kubectl.kube, directory / "images.tar", sandbox)
-        await create_volumes(kubectl.kube, len(PODS) + 2)
+        await create_volumes(kubectl.kube, 2 * len(PODS) + 2)
         kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory, image))
         try:
             await kubectl.wait_ready()
@@ -83,13 +83,22 @@ async def delete_the_leader(kubectl):
     assert "written" in kubectl.synod(pod, "get", "meanwhile")
 
 
+async def lose_all_volumes(kubectl):
+    kubectl("delete", *(f"pvc/data-{pod}" for pod in PODS), *(f"pod/{pod}" for pod in PODS))
+
+    async def refused():
+        return all("has run before" in kubectl.attempt("logs", pod).stdout for pod in PODS)
+
+    await wait_for(refused, "three refusals")
+
+
 async def restore_a_scheduled_backup(kubectl, directory, image):
-    """Run the CronJob once, follow the manual to fetch and restore its backup, and return the new identity."""
+    """Run the CronJob once, lose the data, follow the manual to restore the backup, and return the new identity."""
     kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory / "backup", image, "base/backup-all"))
     kubectl("patch", "cronjob", "synod-backup", "--patch", '{"spec": {"suspend": true}}')
     kubectl("create", "job", "once", "--from=cronjob/synod-backup")
     kubectl("wait", "job/once", "--for=condition=complete", "--timeout=300s")
-    kubectl.synod("synod-0", "put", "kept", "overwritten")
+    await lose_all_volumes(kubectl)
     (directory / "deploy").symlink_to(PROJECT / "deploy")
     kubectl.script(shell_blocks("how-to/backup.md", "Schedule backups")[1], directory)
     kubectl.script(shell_blocks("how-to/backup.md", "Restore on Kubernetes")[0], directory)

@@ -30,10 +30,10 @@ def resources() -> dict[str, dict[str, Any]]:
     """Every resource with the labels that kustomize gives it and its selectors, by kind and name."""
     labels = kustomization()["labels"][0]["pairs"]
     found = {}
-    for name in kustomization()["resources"]:
-        resource = yaml.safe_load((DIRECTORY / name).read_text())
+    files = [(DIRECTORY / name).read_text() for name in kustomization()["resources"]]
+    for resource in yaml.safe_load_all("---\n".join(files)):
         resource["metadata"]["labels"] = labels
-        spec = resource["spec"]
+        spec = resource.get("spec", {})
         if resource["kind"] == "Service":
             spec["selector"] = labels
         elif resource["kind"] == "StatefulSet":
@@ -47,7 +47,9 @@ def resources() -> dict[str, dict[str, Any]]:
 def environment() -> dict[str, str]:
     container = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]
     return {
-        each["name"]: each["value"].replace("$(NAMESPACE)", "somewhere") for each in container["env"] if "value" in each
+        each["name"]: each["value"].replace("$(NAMESPACE)", "somewhere").replace("$(POD)", "synod-0")
+        for each in container["env"]
+        if "value" in each
     }
 
 
@@ -80,7 +82,7 @@ def test_each_pod_is_a_member_under_the_name_that_the_headless_service_gives_it(
     for pod, member in enumerate(config.members):
         host = f"synod-{pod}.{found['serviceName']}.somewhere.svc"
         assert (member.peer, member.client) == (f"{host}:7101", f"{host}:7001")
-    assert config.bootstrap
+    assert (config.bootstrap, config.bootstrap_marker) == (True, "configmap:synod-markers/synod-0")
     assert not plain_text_problem(config)
 
 
@@ -120,7 +122,7 @@ def test_kustomize_output_matches_the_model_in_these_tests() -> None:
     expected = resources()
     assert applied.keys() == expected.keys()
     for name, resource in applied.items():
-        assert resource["spec"]["selector"] == expected[name]["spec"]["selector"]
+        assert resource.get("spec", {}).get("selector") == expected[name].get("spec", {}).get("selector")
 
 
 def test_advertised_addresses_resolve_from_other_namespaces() -> None:

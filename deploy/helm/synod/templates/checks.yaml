@@ -26,6 +26,9 @@
 {{- if and (.Values.networkPolicy).egress (not .Values.networkPolicy.restrictEgress) -}}
 {{- fail "networkPolicy.egress needs networkPolicy.restrictEgress: without it, every destination is allowed" -}}
 {{- end -}}
+{{- if and (.Values.networkPolicy).enabled .Values.networkPolicy.restrictEgress (not .Values.networkPolicy.apiServer) -}}
+{{- fail "networkPolicy.restrictEgress needs networkPolicy.apiServer, because the replicas record in the Kubernetes API that they have had data. Nothing was changed. Set it to the addresses and the port that `kubectl get endpointslice kubernetes --namespace default` shows, as in [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 6443}]}]" -}}
+{{- end -}}
 {{- if and .Values.backup.url .Values.artifacts.url -}}
 {{- $backups := print (trimSuffix "/" .Values.backup.url) "/" -}}
 {{- $artifacts := print (trimSuffix "/" .Values.artifacts.url) "/" -}}
@@ -34,7 +37,7 @@
 {{- end -}}
 {{- end -}}
 {{- range $path, $_ := .Values.replica.settings -}}
-{{- if regexMatch "^(cluster|replica|data|members|bootstrap|join|(listen|advertise|security|artifact_root)\\..*)$" $path -}}
+{{- if regexMatch "^(cluster|replica|data|members|bootstrap|bootstrap_marker|join|(listen|advertise|security|artifact_root)\\..*)$" $path -}}
 {{- fail (printf "replica.settings cannot set %s, which the chart manages" $path) -}}
 {{- end -}}
 {{- end -}}

@@ -14,23 +14,7 @@ upgrade is checked against it.
   {{- $highest = max $highest $id -}}
 {{- end -}}
 
-{{- /* The founders that have been seen serving. They never bootstrap again, even if all of them lose their volumes. */ -}}
-{{- $served := list -}}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members")).data -}}
-  {{- $served = .served | default "" | splitList " " | compact -}}
-  {{- range $ordinal := until $founders -}}
-    {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) -}}
-    {{- /* A paused pod has no probe, so it is ready without data. */ -}}
-    {{- $probed := false -}}
-    {{- range dig "spec" "containers" list $pod -}}
-      {{- if and (eq .name "replica") .readinessProbe }}{{ $probed = true }}{{ end -}}
-    {{- end -}}
-    {{- range dig "status" "conditions" list $pod -}}
-      {{- if and $probed (eq .type "Ready") (eq .status "True") -}}
-        {{- $served = add1 $ordinal | toString | append $served | uniq -}}
-      {{- end -}}
-    {{- end -}}
-  {{- end -}}
   {{- $before := splitList " " .ids -}}
   {{- $used := int .highest -}}
   {{- $highest = max $highest $used -}}
@@ -72,13 +56,10 @@ data:
   founders: {{ quote $founders }}
   ids: {{ join " " $ids | quote }}
   highest: {{ quote $highest }}
-  {{- with $served }}
-  served: {{ join " " . | quote }}
-  {{- end }}
   allowMissingExternal: {{ include "synod.allowMissingExternal" . | quote }}
   {{- range $ordinal, $id := $ids }}
   {{- if le (int $id) $founders }}
-  {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }}{{ if and $mayFound (not (has $id $served)) }} --bootstrap{{ end }} --cluster {{ $cluster }} --members {{ $founding }}
+  {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }}{{ if $mayFound }} --bootstrap{{ end }} --cluster {{ $cluster }} --members {{ $founding }}
   {{- else }}
   {{ $name }}-{{ $ordinal }}.serve: --replica {{ $id }} --join --cluster {{ $.Values.restoredCluster | default $cluster }} --members {{ $current }}
   {{- end }}

@@ -32,7 +32,12 @@ spec:
   podSelector:
     matchLabels:
       {{- include "synod.selector" (list $ $component) | nindent 6 }}
+  {{- if and (eq $component "replica") $policy.restrictEgress }}
+  policyTypes: [Ingress, Egress]
+  egress: {{ toJson $policy.apiServer }}
+  {{- else }}
   policyTypes: [Ingress]
+  {{- end }}
   ingress:
     - ports: [{port: {{ $served.port }}}]
       {{- with $served.from }}

@@ -61,6 +61,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "synod.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}-replica
       terminationGracePeriodSeconds: {{ .Values.paused | ternary 1 60 }}
       {{- with $replica.priorityClassName | default .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
@@ -98,7 +99,7 @@ spec:
           {{- end }}
           {{- $listen := ternary "0.0.0.0:%[1]d,[::]:%[1]d" "0.0.0.0:%d" (.Values.ipv6 | default false) }}
           {{- $settings := dict
-            "data" "/data/replica"
+            "data" "/data/replica" "bootstrap_marker" (printf "configmap:%s-markers/$(POD)" $name)
             "listen.client" (printf $listen 7001) "listen.peer" (printf $listen 7101) "listen.metrics" (printf $listen 7201)
             "advertise.client" (printf "$(POD).%s:7001" (include "synod.domain" .))
             "log.format" "json" "log.announce" "false"
@@ -150,6 +151,7 @@ spec:
             - {name: data, mountPath: /data}
             - {name: scratch, mountPath: /tmp}
             - {name: members, mountPath: /etc/synod/members, readOnly: true}
+            - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/synod/tls, readOnly: true}
             {{- end }}
@@ -162,6 +164,12 @@ spec:
       volumes:
         - {name: scratch, emptyDir: {}}
         - {name: members, configMap: {name: {{ $name }}-members}}
+        - name: account # not mounted automatically, which would give the token to injected containers too
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
         {{- if .Values.tls.enabled }}
         - {name: tls, secret: {secretName: {{ include "synod.tlsSecret" (list . "replicas") | quote }}}}
         {{- end }}
