@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 from typing import Final, NamedTuple
 
@@ -14,7 +15,8 @@ from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from synod.metadata.storage.file_paths import is_pinned
+from synod.metadata.storage.file_paths import is_pinned, parse_path
+from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import upload_id
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
@@ -62,12 +64,12 @@ class ProxyPaths:
                 return (identity, match[3]) if isinstance(run, Execution) else (0, "")
         return 0, ""
 
-    async def private_path(self, owner: RunPath) -> str:
+    async def private_path(self, owner: RunPath, generation: int = 0) -> str:
         """Return the place of a path in its run's private directory, ``stores/STORE/RUN/HASH/artifacts``.
 
         Uploads go there if a key or a native id gives several runs one artifact URI, or if a team may not write to it.
         """
-        return join(private_directory(await self._backend.files.identity.ensure(), owner.run), owner.name)
+        return join(private_directory(await self._backend.files.identity.ensure(), owner.run, generation), owner.name)
 
     async def is_recorded(self, owner: RunPath, stored: str) -> bool:
         """Return True if the run has an artifact for its upload to a path of the root."""
@@ -80,6 +82,20 @@ class ProxyPaths:
         if (is_usable and await self.scope.allows(path, write=True)) or await self.is_recorded(owner, path):
             return path
         return await self.private_path(owner)
+
+    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str) -> str:
+        """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
+        stored, generations = await self.stored_path(owner, path), itertools.count()
+        while await self.find_obstacle(txn, stored):
+            stored = await self.private_path(owner, next(generations))
+        return stored
+
+    async def find_obstacle(self, txn: TransactionBuilder, stored: str) -> str:
+        """Return why a path of the root must not be written, or an empty string."""
+        file = parse_path(self._root.uri_of(stored))
+        if file is not None and await self._backend.files.is_retired(txn, file):
+            return "it was removed as garbage, and a late request may remove it again. Use another name"
+        return ""
 
     async def version_of(self, path: str) -> tuple[Artifact, str] | None:
         """Return the version whose `VERSION_DIRECTORY` holds a path, and the name in it. Raises `MlflowError`."""

@@ -5,7 +5,8 @@ All are keyed by file group, and change in the transaction that changes the arti
 - a *registration* lists files that this store has written;
 - a *reference* says that an artifact's URI points into the group, or at the directory of its run or store;
 - a *release* says when the artifact that brought some files was deleted or purged;
-- a *condemnation* says that files of the group are being removed, or were. Every new reference compares it.
+- a *condemnation* says that files of the group are being removed, or were. Every new reference compares it;
+- a *retirement* says that an object store was asked to remove one of MLflow's paths. Nothing is uploaded there again.
 
 A *pin* suspends condemnations while a backup runs.
 """
@@ -129,6 +130,15 @@ class FileRegistry:
 
         if (reference := parse_reference(uri, literal=False)) is not None:
             await txn.require_absent(self._keys.condemnation(reference.group), condemned)
+
+    async def is_retired(self, txn: TransactionBuilder, path: FilePath) -> bool:
+        """Return True if a late request may still remove whatever is written to a path."""
+        if path.kind != "mlflow":
+            return False
+        if txn.stale:  # its commit checks this, which saves every upload a read
+            txn.require_unchanged(self._keys.retirement(path), 0)
+            return False
+        return await txn.get(self._keys.retirement(path)) is not None
 
     def track(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject | None) -> None:
         """Update the references and releases for an object that is created, changed or deleted."""

@@ -36,7 +36,7 @@ _GENERATED: Final = re.compile(
       (?:[ACHKMNPRVYa-gk-mo-ruvyz]|T/t)/0[0-9a-f]{3}(?=[0-9a-f]{12})  # an id or a revision
     | [ijn]/0[0-9a-f]{3}/                                             # the number of a type
     | (?:[swx]/|h/@?|t/[ace]|D/v/)[=\#]                               # a name
-    | (?:[FG]|D/[cr]|T/[il])/(?P<digit>[0-9a-f])(?=[0-9a-f]{31})      # a hash
+    | (?:[FG]|D/[cru]|T/[il])/(?P<digit>[0-9a-f])(?=[0-9a-f]{31})     # a hash
     | T/[il]/.                                                        # any other id of a trace
     """,
     re.VERBOSE | re.DOTALL,

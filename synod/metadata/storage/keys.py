@@ -159,6 +159,7 @@ class Keys:
         self.references = content + b"G/"
         self.releases = content + b"D/r/"
         self.condemnations = content + b"D/c/"
+        self.retirements = content + b"D/u/"
         self.store_seed = content + b"D/seed"
         self.protection = content + b"D/protected"
         self.views = content + b"D/v/"
@@ -361,6 +362,13 @@ class Keys:
 
     def condemnation(self, group: bytes) -> bytes:
         return self.condemnations + group
+
+    def retirement(self, path: FilePath) -> bytes:
+        return self.retirements_in(path) + hash_path(path.inner)
+
+    def retirements_in(self, path: FilePath) -> bytes:
+        """The prefix of the retired paths in a group's directory. A restore may give one group several directories."""
+        return self.retirements + hash_path(path.directory)
 
     def view(self, name: str) -> bytes:
         """A page of the console that was saved under a name."""

@@ -6,6 +6,9 @@ condemnation, so either the reference or the condemnation fails. The records go 
 
 An upload's path is never written again, and its condemnation stays as a tombstone. Other paths can be, so their
 condemnation is a lock under the collector's lease.
+
+No lock outlasts a request to an object store: the collector may be paused before it sends one, and a driver resends a
+DELETE whose first copy is still under way, and reports success. So there each path is *retired* before its removal.
 """
 
 from __future__ import annotations
@@ -189,7 +192,9 @@ class FileCollector:
                 sizes |= files
         if due and not self._report.dry_run:
             lease = None if due[0].kind == "upload" else await self._lock_lease()
-            if not (condemned_at := await self._condemn(group, condemnation, lease)):
+            condemned_at = await self._condemn(group, condemnation, lease)
+            is_remote = due[0].kind == "mlflow" and directory.source.path is None
+            if not condemned_at or (is_remote and not await self._retire(due[0], sizes, condemned_at)):
                 self._leave("deferred", sizes.values())
                 return
             await asyncio.to_thread(_remove, directory, sizes, lease)
@@ -279,6 +284,17 @@ class FileCollector:
             return 0
         assert isinstance(response, Transacted)
         return response.revision if response.succeeded else 0
+
+    async def _retire(self, group: FilePath, names: Iterable[str], condemned_at: int) -> bool:
+        """Keep uploads from these files of a group for ever. Return False if the condemnation has ended."""
+        held = Compare(self._keys.condemnation(group.group), "mod", "=", condemned_at)
+        for batch in batched(names, DELETES_MAX):
+            puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), b"") for name in batch)
+            response = await self._db.execute(Transaction((held,), puts))
+            assert isinstance(response, Transacted)
+            if not response.succeeded:
+                return False
+        return True
 
     async def _forget(self, group: FileGroup, removed: list[FilePath], condemned_at: int, *, unlock: bool) -> None:
         """Delete the records of removed files."""

@@ -82,7 +82,7 @@ class _Tally:
             "traces": (keys.traces, keys.trace_ids, keys.trace_links, keys.trace_root, keys.trace_terms),
             "audit": (keys.audit,),
             "history": (keys.past_states, keys.promotions),
-            "tombstones": (keys.tombstones, keys.condemnations),
+            "tombstones": (keys.tombstones, keys.condemnations, keys.retirements),
         }
         self._keys, self._categories = keys, {family: name for name, some in categories.items() for family in some}
         self._owned = {*points, keys.objects, keys.params, keys.tags, keys.edges, keys.cursors, keys.past_states}

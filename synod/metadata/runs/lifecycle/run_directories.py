@@ -41,6 +41,10 @@ async def read_run_directory(backend: Backend, run: Execution, revision: int) ->
     return RunDirectory(uri, is_exclusive=is_random, is_layer=key is None)
 
 
-def private_directory(store: str, run: int) -> str:
-    """Return the path in the root of a run's private directory, given the store's id."""
-    return f"{STORES}/{store}/{run}/{hash_path(f'{store}/{run}').decode()}/artifacts"
+def private_directory(store: str, run: int, generation: int = 0) -> str:
+    """Return the path in the root of a run's private directory, given the store's id.
+
+    A later ``generation`` takes the files whose paths in all earlier ones must not be written.
+    """
+    name = f"{store}/{run}/{generation}" if generation else f"{store}/{run}"
+    return f"{STORES}/{store}/{run}/{hash_path(name).decode()}/artifacts"

@@ -7,6 +7,7 @@ artifact whose directory has other files here gets one to itself.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -101,6 +102,8 @@ class FilePlacement:
         """The names for the directories that a console has named after a run's id, by that id."""
         self._run_paths: dict[str, str] = {}
         """The directories of the runs that the store has, by their paths in the backup."""
+        self._usable_directories: dict[str, str] = {}
+        """The results of `_avoid_retired`."""
 
     def name_directories(self, run: ObjectRecord, uid: str, *, keeps_run_id: bool) -> None:
         """Name those directories of a run after its uid whose names another run may have here."""
@@ -181,13 +184,15 @@ class FilePlacement:
             self.withheld.pop(target, None)
         source = f"{uid} {sorted(digests.items())}"
         if is_mlflow_upload(record):
-            return f"{STORES}/{self._store}/0/{hash_path(source).decode()}/artifacts/{group.inner}"
+            directory = await self._avoid_retired(f"{STORES}/{self._store}/0/{hash_path(source).decode()}/artifacts")
+            return f"{directory}/{group.inner}"
         return await self._upload_path(source, group.inner)
 
     async def _new_path(self, record: ObjectRecord, uid: str, entry: CatalogEntry) -> str:
         group = parse_path(f"/{entry.path}")
         if group is not None and group.kind == "mlflow":
-            return f"{self._mlflow_directory(record, uid, group)}/{group.inner}".rstrip("/")
+            directory = await self._avoid_retired(self._mlflow_directory(record, uid, group))
+            return f"{directory}/{group.inner}".rstrip("/")
         if group is None:
             source, inner = f"{entry.path} {[(file.name, file.digest) for file in entry.files]}", entry.path
             inner = inner.replace(PINNED, "")  # a pinned copy comes back as an ordinary upload
@@ -206,6 +211,20 @@ class FilePlacement:
             assert target is not None
             if await self._db.get_key(self._db.keys.condemnation(target.group)) is None:
                 return path
+
+    async def _avoid_retired(self, directory: str) -> str:
+        """Return one of MLflow's directories, or if a late request may still remove files there, one of its name."""
+        if directory not in self._usable_directories:
+            usable, numbers = directory, itertools.count()
+            while (group := parse_path(uri_in(self._root, usable))) and await self._has_retired(group):
+                owner = f"models/{group.name}" if group.name.startswith("m-") else group.name
+                usable = f"{STORES}/{self._store}/{next(numbers)}/{owner}/artifacts"
+            self._usable_directories[directory] = usable
+        return self._usable_directories[directory]
+
+    async def _has_retired(self, group: FilePath) -> bool:
+        pages = self._db.scan_prefix(self._db.keys.retirements_in(group), self._db.newest_revision, keys_only=True)
+        return bool(await anext(pages, None))
 
     def _mlflow_directory(self, record: ObjectRecord, uid: str, group: FilePath) -> str:
         if record.type == FILE_TYPE and (existing := self._run_paths.get(f"{group.root}{group.directory}".lstrip("/"))):

@@ -42,6 +42,7 @@ def fill(store, prefix, count):
                 *(make(name) for make in (keys.external, keys.alias, keys.asset_name, keys.spool, keys.view)),
                 *keys.file_records_of(digits),
                 keys.condemnation(digits),
+                keys.retirements + digits + digits,
                 keys.name(1, name),
                 keys.type("artifact", name),
                 keys.index_entry(1, name, number, run),
