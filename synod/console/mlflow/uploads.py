@@ -250,8 +250,10 @@ class Upload:
         if found or self._is_copy:
             name = ""
         elif owner is not None and name:
-            stored = await paths.stored_path(owner, stored)
+            stored = await paths.upload_path(txn, owner, stored)
         await paths.scope.require(stored, write=True)
+        if not (owner and name) and (obstacle := await paths.find_obstacle(txn, stored)):
+            raise WrongState(f"{stored!r} was not stored: {obstacle}")
         if self._follows_sibling and self._root.is_local:  # the kernel has the directory cached, so this does not block
             self._root.check_new_file(stored)
         else:
@@ -278,7 +280,11 @@ class Upload:
         for version in await backend.assets.artifacts(sources, txn.revision) if sources else ():
             top, inner = self._root.path_of(version.uri), relative_name(name, sources[version.id])
             if top is not None and await paths.scope.allows(top, write=True):
-                if bool(inner) == version.uri.endswith("/"):
+                if bool(inner) != version.uri.endswith("/"):
+                    continue
+                if obstacle := await paths.find_obstacle(txn, join(top, inner)):
+                    _LOG.warning("%s does not get the new file %r: %s", version.name, name, obstacle)
+                else:
                     copies[join(top, inner)] = version
             elif version.uri:
                 _LOG.warning("%s keeps its file %r, because %s is out of reach", version.name, name, version.uri)

@@ -231,7 +231,7 @@ class FileLock:
 
         async def build(done: set[int], txn: TransactionBuilder) -> set[int] | None:
             await backend.files.require_available(txn, uri)
-            if await txn.get(key) is None:
+            if await txn.get(key) is None or await backend.files.is_retired(txn, path):
                 raise Overloaded(f"{path.inner} was deleted while it was uploaded")  # clients repeat the upload on this
             if (own := await self._read_own(txn, path)) is None:
                 raise _Locked

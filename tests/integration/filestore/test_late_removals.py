@@ -1,0 +1,119 @@
+"""A DELETE that reaches an object store late never removes what was written since."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from replica.client import connect_async
+from synod.console import Settings, create_app
+from synod.metadata import AsyncMetadata
+from synod.metadata.maintenance.check import check
+from synod.metadata.maintenance.space.collector import FileCollector
+from synod.metadata.model.identifiers import external_id_of
+from synod.metadata.transfer.backup.api import backup, restore
+from tests.support.nodes import eventually
+
+pytestmark = [
+    pytest.mark.timeout(600),
+    pytest.mark.peers,
+    pytest.mark.parametrize("storage", ["s3", "azure"], indirect=True),
+]
+
+PROXY = "/api/2.0/mlflow-artifacts/artifacts"
+API = "/api/2.0/mlflow"
+
+
+@pytest.fixture
+async def site(storage):
+    store = connect_async("memory:")
+    app = create_app(Settings(endpoints="memory:", artifacts=storage.url), connect=lambda *_, **__: store)
+    async with (
+        app.router.lifespan_context(app),
+        httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as http,
+    ):
+        info = (await http.post(f"{API}/runs/create", json={"experiment_id": "0"})).json()["run"]["info"]
+        md = AsyncMetadata(store)
+        run, url = await md.by_external_id(info["run_id"]), _to_url(info["artifact_uri"])
+        yield SimpleNamespace(http=http, md=md, run=run, url=url, server=storage.server)
+        assert not (await check(store)).faults
+
+
+def _to_url(uri):
+    return f"{PROXY}/{uri.removeprefix('mlflow-artifacts:/')}"
+
+
+@asynccontextmanager
+async def late_delete(site, monkeypatch, artifact, *, is_resent):
+    """Delete an artifact. The first DELETE of its file takes effect only after the block.
+
+    If it ``is_resent``, a gateway reports a failure meanwhile, and the collector succeeds with its next attempt.
+    Otherwise the collector waits, and loses its lease.
+    """
+    held, resume, leases, lock_lease = [], threading.Event(), [], FileCollector._lock_lease
+
+    async def note_lease(collector):
+        leases.append(await lock_lease(collector))
+        return leases[-1]
+
+    def hold(request):
+        if request.method != "DELETE" or held:
+            return None
+        held.append(request)
+        if not is_resent:
+            resume.wait()
+        return 503 if is_resent else None
+
+    monkeypatch.setattr(FileCollector, "_lock_lease", note_lease)
+    site.server.refuse = hold
+    deletion = asyncio.create_task(site.md.delete(artifact))
+    try:
+        await eventually(lambda: held, "a DELETE")
+        await (deletion if is_resent else leases[0].revoke())
+        yield
+    finally:
+        resume.set()
+        await deletion
+    if is_resent:
+        site.server.service.respond(held[0])
+
+
+@pytest.mark.parametrize("is_resent", [False, True], ids=["lease lost", "resent"])
+async def test_an_upload_to_the_same_name_stays(site, monkeypatch, is_resent):
+    url = f"{site.url}/last.pt"
+    for name in ("last.pt", "other"):
+        (await site.http.put(f"{site.url}/{name}", content=b"same")).raise_for_status()
+    for _ in range(3):  # also in the directories that it has moved to
+        async with late_delete(site, monkeypatch, (await site.md.files(site.run))["last.pt"], is_resent=is_resent):
+            (await site.http.put(url, content=b"same")).raise_for_status()
+        assert (await site.http.get(url)).content == b"same"
+    (await site.http.put(url, content=b"newer")).raise_for_status()
+    assert not (await site.md.gc(grace_s=0)).errors
+    listed = (await site.http.get(PROXY, params={"path": site.url.removeprefix(f"{PROXY}/")})).json()["files"]
+    assert {file["path"]: int(file["file_size"]) for file in listed} == {"last.pt": 5, "other": 4}
+    assert not (await site.md.check_files()).faults
+    (await site.http.delete(url)).raise_for_status()
+    assert (await site.http.get(url)).status_code == 404
+
+
+async def test_an_upload_to_a_removed_file_of_a_deleted_model_is_refused(site, monkeypatch):
+    info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
+    url = f"{_to_url(info['artifact_uri'])}/MLmodel"
+    (await site.http.put(url, content=b"first")).raise_for_status()
+    async with late_delete(
+        site, monkeypatch, await site.md.by_external_id(external_id_of(info["model_id"])), is_resent=True
+    ):
+        assert "was removed as garbage" in (await site.http.put(url, content=b"second")).text
+
+
+async def test_a_restored_file_stays(site, monkeypatch, tmp_path):
+    url = f"{site.url}/last.pt"
+    (await site.http.put(url, content=b"same")).raise_for_status()
+    await backup(site.md, tmp_path / "backup")
+    for _ in range(2):
+        async with late_delete(site, monkeypatch, (await site.md.files(site.run))["last.pt"], is_resent=True):
+            assert not (await restore(site.md, tmp_path / "backup")).problems
+        assert (await site.http.get(url)).content == b"same"
