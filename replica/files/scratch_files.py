@@ -62,6 +62,11 @@ def scratch_directory(*, prefix: str = "synod-", directory: _Directory = None) -
             return
 
 
+def is_in_scratch_directory(path: str) -> bool:
+    """Return True if a path lies in a `scratch_directory`, and so lasts no longer than its process."""
+    return any(_NAME.fullmatch(parent.name) for parent in Path(path).parents)
+
+
 def remove_abandoned(directory: _Directory = None) -> None:
     """Remove what this user's killed processes have left in a directory, by default the temporary one."""
     if sys.platform == "win32":
