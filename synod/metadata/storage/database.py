@@ -157,6 +157,8 @@ class Database:
         """Called for each transaction with `TransactionBuilder.registry_changes`, once it is built."""
         self.run_migration: Callable[[], Awaitable[object]] | None = None
         """Converts what is left of an old layout. Without it, a write to a store of an old layout is refused."""
+        self.on_open: Callable[[KeyValue], Awaitable[None]] | None = None
+        """Called once the store is open, with the seed of its id if it has one. That is read with the layout."""
         self.layout = 0
         """The layout version as last read; 0 until the store is open. Another client may have migrated it since."""
         self.has_original_layout = False
@@ -206,16 +208,24 @@ class Database:
         """Like `open`, without a consensus round if the store exists. For writes, which compare the layout."""
         if not self.layout_revision:
             with suppress(Unsupported, WrongLayout), self._advising_team():  # `open` confirms these
-                self.check_layout(*await self.fetch_nearby([self.keys.layout]))
+                layout, seed = await self.fetch_nearby([self.keys.layout, self.keys.store_seed])
+                self.check_layout(layout)
+                await self._report_open(seed)
             await self.open()
+
+    async def _report_open(self, seed: KeyValue | None) -> None:
+        on_open, self.on_open = self.on_open, None
+        if on_open is not None and seed is not None:
+            await on_open(seed)
 
     async def _initialize(self) -> None:
         if not self.layout_revision:
             key = self.keys.layout
             try:
                 with self._advising_team():
-                    got = await self.store.read(Get(key))
-                is_new = isinstance(got, Got) and got.item is None
+                    layout, seed = await read_keys(self.store.read, [key, self.keys.store_seed], 0)
+                got: object = layout
+                is_new = layout.item is None
                 if is_new and (mistake := await find_mistake(self.store, self.keys.prefix.decode())):
                     if not self.uploads_spool:
                         raise InvalidValue("{}. {}".format(*mistake))
@@ -243,6 +253,7 @@ class Database:
             assert isinstance(got, Got)
             self.observe(got.revision)
             self.check_layout(got.item)
+            await self._report_open(seed.item)
 
     @contextmanager
     def _advising_team(self) -> Iterator[None]:
