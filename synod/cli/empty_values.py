@@ -17,6 +17,7 @@ SELECTORS: Final = frozenset(
         "--alias",
         "--artifacts",
         "--dataset",
+        "--drop-claim",
         "--endpoints",
         "--experiment",
         "--extract",

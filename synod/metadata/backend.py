@@ -32,6 +32,7 @@ from synod.metadata.metrics.space import PointSpace
 from synod.metadata.metrics.summaries import SummaryStore
 from synod.metadata.metrics.sweeper import Sweeper
 from synod.metadata.metrics.truncation import PointTruncator
+from synod.metadata.objects.claimant import Claimant
 from synod.metadata.objects.deletion import ObjectDeleter
 from synod.metadata.objects.reader import ObjectReader
 from synod.metadata.objects.tags import TagStore
@@ -54,6 +55,8 @@ class Backend:
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)
         self.files = self.writer.files
+        self.claimant = Claimant(db, self.files.identity)
+        db.on_open = self.claimant.claim_at_open
         log = self.promotion_log = PromotionLog(db, self.reader)
         self.tags = TagStore(db, log.record_stage_tag)
         self.assets = AssetStore(db, self.types, self.reader, self.writer, log)

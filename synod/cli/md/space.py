@@ -206,6 +206,7 @@ def prune(*, run: str, keep: int, keep_best: Any, as_json: bool, **connection: A
 @click.option("--legacy", is_flag=True, help="Also deleted files of earlier releases, if no other store has this root.")
 @click.option("--adopt", multiple=True, metavar="ID", help="From now on, also the files of this store, which is gone.")
 @click.option("--withdraw", multiple=True, metavar="ID", help="Withdraw the adoption of this store.")
+@click.option("--drop-claim", multiple=True, metavar="ID", help="Also the files claimed by this copy, which is gone.")
 @artifacts_option
 @click.option("--all", "all_stores", is_flag=True, help="Every metadata store of the cluster, such as each team's.")
 @click.option("--progress/--no-progress", default=None, help="Print each stage; by default one line every 5 s.")
@@ -216,11 +217,13 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
     It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
-    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s", "purge_cut_off", "withdraw")}
+    arguments = {
+        name: options.pop(name) for name in (*names, "keep_traces_s", "purge_cut_off", "withdraw", "drop_claim")
+    }
     one_store = click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT
-    if all_stores and (one_store or arguments["legacy"] or arguments["adopt"] or arguments["withdraw"]):
+    if all_stores and (one_store or any(arguments[name] for name in ("legacy", "adopt", "withdraw", "drop_claim"))):
         raise click.UsageError(
-            "--all excludes --prefix, --team, --legacy, --adopt and --withdraw, which concern one store"
+            "--all excludes --prefix, --team, --legacy, --adopt, --withdraw and --drop-claim, which concern one store"
         )
     with (
         open_metadata(as_json=as_json, **options) as metadata,

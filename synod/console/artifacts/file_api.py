@@ -4,7 +4,7 @@ Its client is `synod.datasets.content.storage.console_files`.
 
 It serves stored paths, not the trees of runs, within the caller's `ArtifactScope`. It never changes a file: a client
 may add files to an upload until that is registered, remove those that the collector has condemned, and add and remove
-those of traces. A maintainer may also fill a new pinned copy, and remove one that has no record.
+those of traces. A maintainer may also fill a new pinned copy, remove one that has no record, and drop a claim.
 The console keeps nothing between requests, so each may reach another one.
 """
 
@@ -41,6 +41,7 @@ from synod.metadata.assets.stored_files import SHA256, hash_file, stat
 from synod.metadata.backend import Backend
 from synod.metadata.model.errors import AlreadyExists, InvalidValue
 from synod.metadata.storage.artifact_root import PROBE_FILE, cluster_name
+from synod.metadata.storage.claims import is_claim
 from synod.metadata.storage.file_paths import hash_path, is_pinned, parse_path, to_location
 from synod.metadata.storage.file_storage import StoredDirectory
 
@@ -277,6 +278,8 @@ class FileApi:
         if is_pinned(f"/{path}"):
             return await read_copy_for_change(backend, path, revision) is None
         await ArtifactScope(self._root, backend, revision).require(path, write=True)
+        if is_claim(path):
+            return await backend.db.pins.is_maintainer()
         if (group := parse_path(f"/{path}")) is None:
             return _TRACE_FILE.match(path) is not None
         return await backend.db.get_key(backend.keys.condemnation(group.group), revision) is not None

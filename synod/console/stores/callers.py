@@ -183,6 +183,7 @@ class CallerPool:
         metadata.backend.db.caches = index.caches
         metadata.backend.merger.counts = self.upkeep
         metadata.backend.pin_guard.copier.locate = partial(locate_copy, self._root, metadata.backend)
+        metadata.backend.claimant.served_root = self._root.uri
         metadata.backend.sweeper.on_demand = False
         metadata.backend.db.user = ""  # `Caller` sets it from the read that confirms the rights
         return metadata

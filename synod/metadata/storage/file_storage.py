@@ -32,7 +32,7 @@ class StoredDirectory:
 
     def __init__(self, root: str, directory: str, storage_options: Mapping[str, Any] | None) -> None:
         self._root, self._directory = Source(root, storage_options), directory
-        self.location = root + directory
+        self.root, self.location = root, root + directory
         self._path = native_path(self.location)
         self.source = Source(self.location, storage_options, literal=True)
         # A store's own directory is never removed, so its absence shows that the root is another machine's.

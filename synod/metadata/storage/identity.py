@@ -40,13 +40,13 @@ class StoreIdentity:
             await self._db.open_nearby()
             (item,) = await self._db.fetch_nearby([self._db.keys.store_seed])
             if item is not None:
-                self._learn(item.value)
+                self.learn(item.value)
         return self.id
 
     async def peek(self) -> str:
         """Like `read`, without opening the store, which would initialize a missing one."""
         if item := await self._db.store.get(self._db.keys.store_seed):
-            self._learn(item.value)
+            self.learn(item.value)
         return self.id
 
     async def ensure(self) -> str:
@@ -57,19 +57,25 @@ class StoreIdentity:
             response = await self._db.execute(Transaction((Compare(key, "exists", "=", 0),), (put,), (Get(key),)))
             assert isinstance(response, Transacted)
             got = response.results[0]
-            self._learn(got.item.value if isinstance(got, Got) and got.item else put.value)
+            self.learn(got.item.value if isinstance(got, Got) and got.item else put.value)
         return self.id
 
-    def _learn(self, value: bytes) -> None:
+    def learn(self, value: bytes) -> None:
+        """Derive the id from the value of the seed's key."""
         seed, _, self.original = value.decode(errors="replace").partition(" ")
         self.id = self._derive(seed)
 
+    @property
+    def directory(self) -> str:
+        """Where a store on this machine is; else empty. These share one cluster identity, and users copy them."""
+        url = self._db.store.url
+        if scheme_of(url) not in {"local", "file"}:
+            return ""
+        path = url.partition(":")[2].partition("?")[0].removeprefix("//")
+        return os.path.realpath(os.path.expanduser(path or home() / "store"))
+
     def _derive(self, seed: str) -> str:
-        store, directory = self._db.store, ""
-        if scheme_of(store.url) in {"local", "file"}:  # these share one cluster identity, and users copy them
-            path = store.url.partition(":")[2].partition("?")[0].removeprefix("//")
-            directory = os.path.realpath(os.path.expanduser(path or home() / "store"))
-        digits = hash_path(f"{seed}\0{store.cluster}\0{directory}")[:16].decode()
+        digits = hash_path(f"{seed}\0{self._db.store.cluster}\0{self.directory}")[:16].decode()
         return prefix_tag(self._db.keys.prefix.decode()) + digits
 
 

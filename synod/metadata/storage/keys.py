@@ -161,6 +161,7 @@ class Keys:
         self.condemnations = content + b"D/c/"
         self.retirements = content + b"D/u/"
         self.store_seed = content + b"D/seed"
+        self.inheritance = content + b"D/inherited"
         self.protection = content + b"D/protected"
         self.views = content + b"D/v/"
         self.pins = content + b"P/"

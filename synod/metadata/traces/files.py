@@ -28,6 +28,7 @@ from synod.filestore.remote import write_bytes
 from synod.filestore.sources import Source
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.storage.addresses import root_uri
+from synod.metadata.storage.claims import ClaimReader
 from synod.metadata.storage.file_access import StoreAccess, require_same_store
 from synod.metadata.storage.file_paths import STORES, hash_path, to_location
 from synod.metadata.storage.file_storage import StoredDirectory
@@ -75,7 +76,7 @@ class TraceFiles:
         self.roots = list(dict.fromkeys(map(root_uri, roots)))
         self._sources = [Source(root, storage_options) for root in self.roots]
         self.is_local = all(source.path is not None for source in self._sources)
-        self._access, self._options = StoreAccess(prefix), storage_options
+        self._access, self.options = StoreAccess(prefix), storage_options
 
     def directory(self, store: str) -> str:
         """Return the path of all trace files of a store. Raises `UnsafeName`."""
@@ -95,7 +96,7 @@ class TraceFiles:
 
     def stored(self, path: str) -> list[StoredDirectory]:
         """Return a path in each root."""
-        return [StoredDirectory(to_location(root), path, self._options) for root in self.roots]
+        return [StoredDirectory(to_location(root), path, self.options) for root in self.roots]
 
     def write_batch(self, store: str, spans: Sequence[Span]) -> SpanBatch:
         """Write spans durably to a new file."""
@@ -126,12 +127,14 @@ class TraceFiles:
                 read(batch)
         return merge_spans(span for batch in batches for span in spans[batch])
 
-    def remove_batches(self, batches: Iterable[SpanBatch]) -> None:
-        """Remove the files of batches, if they exist."""
+    def remove_batches(self, batches: Iterable[SpanBatch], claims: ClaimReader | None = None) -> None:
+        """Remove the files of batches, if they exist. For committed ones, pass the ``claims`` that may keep them."""
         for batch in batches:
             for file in self.stored(self.batch_path(batch)):
                 require_same_store(file.location)
-                file.remove([""])
+                stored = file.files().values() if claims and claims.read(file.root) else ()
+                if not (claims and any(claims.covering(file.root, each.time_ms) for each in stored)):
+                    file.remove([""])
 
     def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:
         """Return the spans that a client has uploaded as a file, or None if there is no such file."""

@@ -18,6 +18,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.model import now_ms
 from synod.metadata.storage.addresses import root_uri
 from synod.metadata.storage.batching import map_concurrently
+from synod.metadata.storage.claims import ClaimReader
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS, TraceFiles, digest_of, merge_spans
@@ -245,8 +246,9 @@ class TraceStore:
         return True
 
     async def _release(self, batches: Sequence[SpanBatch]) -> None:
-        """Remove files that their record has dropped, or leave them to gc. A copy of a store shares the original's."""
+        """Remove files that their record has dropped, or leave them to gc. A store and its copies share files."""
         own = [batch for batch in batches if batch.store == self.backend.files.identity.id]
         if own and not await self.is_pinned():
+            claims = ClaimReader(self.backend.files.identity, self.files.options)
             with suppress(OSError, ContentError):
-                await asyncio.to_thread(self.files.remove_batches, own)
+                await asyncio.to_thread(self.files.remove_batches, own, claims)

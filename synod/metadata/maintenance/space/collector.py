@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -38,6 +39,7 @@ from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.transaction import OPERATIONS_MAX
 
 if TYPE_CHECKING:
+    from synod.metadata.storage.claims import Claim, ClaimReader
     from synod.metadata.storage.file_storage import StoredDirectory, StoredFile
 
 GROUPS_IN_FLIGHT: Final = 32
@@ -58,6 +60,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     legacy: bool = False
     adopt: tuple[str, ...] | None = None
     """The stores whose files count as this store's. None stands for its recorded adoptions, read if needed."""
+    gone: tuple[str, ...] = ()
+    """The copies of this store whose claims no longer count."""
     allows: Callable[[str], bool] | None = None
     """Says whether a location may be touched, for a server that acts on behalf of a client."""
 
@@ -104,6 +108,13 @@ class FileCollector:
         self._failed_roots: set[str] = set()
         self._revision, self._pinned = 0, False
         self._needed_directories: set[str] = set()
+
+    @cached_property
+    def claims(self) -> ClaimReader:
+        """The claims of the store's copies. Only a root that has files to remove is asked."""
+        from synod.metadata.storage.claims import ClaimReader
+
+        return ClaimReader(self._registry.identity, self._policy.storage_options, self._policy.gone)
 
     async def collect(self, groups: Iterable[bytes] = (), progress: Progress = ignore_progress) -> None:
         """Remove the garbage in these groups and in those of the deleted artifacts."""
@@ -183,23 +194,50 @@ class FileCollector:
         due: list[FilePath] = []
         sizes: dict[str, int] = {}
         for entry, files in zip(garbage, contents, strict=True):
+            found = {name: file.size for name, file in files.items()}
             if reason := self._obstacle(
                 entry, directory.location, may_delete=may_delete, empty=not files, condemned=condemnation is not None
             ):
-                self._leave(reason, files.values())
+                self._leave(reason, found.values())
+            elif files and (claims := await self._find_claims(entry, directory, files)):
+                self._report.note_claims(claims)
+                self._leave("claimed", found.values())
             else:
                 due.append(entry.path)
-                sizes |= files
-        if due and not self._report.dry_run:
-            lease = None if due[0].kind == "upload" else await self._lock_lease()
-            condemned_at = await self._condemn(group, condemnation, lease)
-            is_remote = due[0].kind == "mlflow" and directory.source.path is None
-            if not condemned_at or (is_remote and not await self._retire(due[0], sizes, condemned_at)):
-                self._leave("deferred", sizes.values())
-                return
-            await asyncio.to_thread(_remove, directory, sizes, lease)
-            await self._forget(group, due, condemned_at, unlock=lease is not None)
-        self._report.files.add(sizes.values())
+                sizes |= found
+        if not due or self._report.dry_run or await self._remove_due(group, condemnation, directory, due, sizes):
+            self._report.files.add(sizes.values())
+        else:
+            self._leave("deferred", sizes.values())
+
+    async def _find_claims(
+        self, entry: Garbage, directory: StoredDirectory, files: Mapping[str, StoredFile]
+    ) -> list[Claim]:
+        """Return the claims of the copies that may have inherited an entry."""
+        # An upload is recorded after its last file. Its others may be hard links, which keep the times of older files.
+        times = [file.time_ms for file in files.values()]
+        stored_ms = max(times) if entry.path.kind == "upload" else min(times)
+        recorded_ms = entry.registration.time_ms if entry.registration else None
+        return await asyncio.to_thread(self.claims.covering, directory.root, stored_ms, recorded_ms)
+
+    async def _remove_due(
+        self,
+        group: FileGroup,
+        condemnation: KeyValue | None,
+        directory: StoredDirectory,
+        due: list[FilePath],
+        sizes: Mapping[str, int],
+    ) -> bool:
+        """Remove files and then their records. Return False if the group could not be condemned."""
+        lease = None if due[0].kind == "upload" else await self._lock_lease()
+        if not (condemned_at := await self._condemn(group, condemnation, lease)):
+            return False
+        must_retire = due[0].kind == "mlflow" and directory.source.path is None
+        if must_retire and not await self._retire(due[0], sizes, condemned_at):
+            return False
+        await asyncio.to_thread(_remove, directory, sizes, lease)
+        await self._forget(group, due, condemned_at, unlock=lease is not None)
+        return True
 
     def _is_candidate(self, entry: Garbage) -> bool:
         """Return False for what a live run may be uploading, and for files in a directory that a user named."""
@@ -211,8 +249,8 @@ class FileCollector:
             return entry.path.root in self._policy.roots
         return bool(entry.store) or entry.path.root.startswith(self._policy.roots)
 
-    def _locate(self, garbage: list[Garbage]) -> tuple[StoredDirectory, list[dict[str, int]]] | None:
-        """Return a group's directory and the sizes of each entry's files, or None if it is out of reach. Blocks."""
+    def _locate(self, garbage: list[Garbage]) -> tuple[StoredDirectory, list[dict[str, StoredFile]]] | None:
+        """Return a group's directory and each entry's files, or None if it is out of reach. Blocks."""
         from synod.metadata.storage.file_storage import StoredDirectory
 
         policy, path, empty = self._policy, garbage[0].path, None
@@ -307,8 +345,8 @@ class FileCollector:
             await self._db.execute(Transaction((held,), tuple(map(Delete, batch))))
 
 
-def _files_of(entry: Garbage, directory: StoredDirectory, files: Mapping[str, StoredFile]) -> dict[str, int]:
-    """Return the sizes of those files of a directory that Synod wrote for an entry."""
+def _files_of(entry: Garbage, directory: StoredDirectory, files: Mapping[str, StoredFile]) -> dict[str, StoredFile]:
+    """Return those files of a directory that Synod wrote for an entry."""
     inner, registration = entry.path.inner, entry.registration
     below = f"{inner}/" if inner else ""
     if inner in files:
@@ -322,7 +360,7 @@ def _files_of(entry: Garbage, directory: StoredDirectory, files: Mapping[str, St
         ]
     if entry.path.kind != "mlflow":
         names += filter(_is_internal, files)
-    return {name: files[name].size for name in names if name in files}
+    return {name: files[name] for name in names if name in files}
 
 
 def _is_internal(name: str) -> bool:

@@ -82,6 +82,7 @@ class GarbageCollector:
         legacy: bool = False,
         adopt: str | Iterable[str] = (),
         withdraw: str | Iterable[str] = (),
+        drop_claim: str | Iterable[str] = (),
         artifacts: str | os.PathLike[str] | None = None,
         storage_options: Mapping[str, Any] | None = None,
         progress: Progress | None = None,
@@ -102,6 +103,8 @@ class GarbageCollector:
             adopt: ids of stores that no longer exist, such as the one that this store was restored from. Their files
                 count as this store's. If a maintainer asks, that holds from now on.
             withdraw: ids of adopted stores, whose files are to be left alone again.
+            drop_claim: ids of copies of this store that no longer exist. The files that they have claimed are removed.
+                Only a maintainer may ask. ``adopt`` drops a store's claim too.
             artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, the store's, or the local one.
             storage_options: passed to fsspec.
             progress: called on the event loop with the stage, its steps done, and its steps in all.
@@ -124,8 +127,13 @@ class GarbageCollector:
         )
         expired_ms = None if keep_traces_s is None else _period_start_ms("the retention of traces", keep_traces_s)
         report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
-        adopted = await self._adopt(_store_ids(adopt, "adopt"), _store_ids(withdraw, "withdraw"), report)
-        policy = msgspec.structs.replace(policy, adopt=adopted)
+        adopting, dropping = _store_ids(adopt, "adopt"), _store_ids(drop_claim, "drop_claim")
+        if dropping:
+            await self._db.pins.require_maintainer("drop a claim")
+        adopted = await self._adopt(adopting, _store_ids(withdraw, "withdraw"), report)
+        policy = msgspec.structs.replace(policy, adopt=adopted, gone=(*adopting, *dropping))
+        if not dry_run:
+            report.errors += await self._backend.claimant.renew(policy.roots, policy.storage_options)
         with reclaiming(is_permanent=True):
             await self._collect(policy, checkpoints, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
@@ -162,7 +170,12 @@ class GarbageCollector:
             await executor.delete(checkpoints, _SWEEP)
         progress("finding files", 0, 1)
         survey, groups = await self._survey(policy, report, executor.artifacts)
-        await FileCollector(backend, policy, report, executor.artifacts, survey).collect(groups, progress)
+        collector = FileCollector(backend, policy, report, executor.artifacts, survey)
+        await collector.collect(groups, progress)
+        if policy.gone:
+            from synod.metadata.maintenance.space.dropped_claims import drop_claims
+
+            await drop_claims(backend, policy, {*policy.roots, *collector.claims.claimed_roots}, report)
         await self._collect_pinned(policy, report)
 
     async def _collect_pinned(self, policy: Policy, report: Deletion) -> None:
@@ -181,7 +194,7 @@ class GarbageCollector:
         from synod.metadata.traces.store import open_traces
 
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
-        deleter = TraceDeleter(traces, report, adopt=policy.adopt)
+        deleter = TraceDeleter(traces, report, adopt=policy.adopt, gone=policy.gone)
         await deleter.collect(policy.before_ms)
         await deleter.collect_links()
         experiments = await deleter.experiments()

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 
 from replica.client import KeyValue
 from synod.filestore.errors import ContentError
 from synod.metadata.backend import Backend
 from synod.metadata.maintenance.space.collector import Policy
-from synod.metadata.maintenance.space.reports import Deletion, Size
+from synod.metadata.maintenance.space.reports import Deletion, Reason, Size
+from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.model import AnyObject, Artifact
+from synod.metadata.storage.claims import Claim
 from synod.metadata.storage.file_paths import pinned_copy, pinned_directory
-from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.file_storage import StoredDirectory, StoredFile
 from synod.metadata.storage.pin_records import decode_copy
 from synod.metadata.storage.transaction import TransactionBuilder
 
@@ -23,7 +25,10 @@ class PinnedCopyCollector:
 
     def __init__(self, backend: Backend, policy: Policy, report: Deletion) -> None:
         self._db, self._pins, self._guard = backend.db, backend.db.pins, backend.pin_guard
-        self._policy, self._report = policy, report
+        self._policy, self._report, self._identity = policy, report, backend.files.identity
+        self._shared = SharedFiles(
+            backend, policy.roots[0], policy.storage_options, ignored=policy.gone, adopted=policy.adopt
+        )
 
     async def collect(self, artifacts: AsyncIterator[AnyObject]) -> None:
         """Remove the copies that were released before the grace period, unless one of ``artifacts`` names them."""
@@ -31,22 +36,44 @@ class PinnedCopyCollector:
         root, options, report = self._policy.roots[0], self._policy.storage_options, self._report
         try:
             # Listed first, so that each copy in the list has its record by the time that those are read.
-            copies: dict[str, dict[str, int]] = {}
+            copies: dict[str, dict[str, StoredFile]] = {}
             for name, file in (await asyncio.to_thread(StoredDirectory(root, path, options).files)).items():
                 copy, _, inner = name.partition("/")
-                copies.setdefault(copy, {})[inner] = file.size
+                copies.setdefault(copy, {})[inner] = file
             named = {pinned_copy(each.uri) async for each in artifacts if isinstance(each, Artifact)}
+            claims = await self._shared.read_claims() if copies else []
+            recorded = await self._read_names() if claims else set()
             needed, waiting = await self._delete_records(named)
             for copy in copies.keys() & waiting:
-                report.files_left.setdefault("grace", Size()).add(copies[copy].values())
+                self._leave("grace", copies[copy])
             for copy in copies.keys() - needed - waiting:
+                # All stores with one key prefix pin into this directory, so a copy without a record may be another's.
+                stored_ms = max(file.time_ms for file in copies[copy].values())
+                if covering := [claim for claim in claims if copy not in recorded or claim.covers(stored_ms)]:
+                    self._leave_claimed(covering, copies[copy])
+                    continue
                 if not report.dry_run:
                     directory = StoredDirectory(root, f"{path}/{copy}", options)
                     await asyncio.to_thread(directory.remove, copies[copy], lambda: None)
                     await asyncio.to_thread(directory.remove_empty_directories)
-                report.files.add(copies[copy].values())
+                report.files.add(file.size for file in copies[copy].values())
         except (ContentError, OSError) as error:
             report.errors.append(f"{root}{path}: {error}")
+
+    async def _read_names(self) -> set[str]:
+        keys = self._pins.keys
+        return {keys.copy_name(item.key) for item in await self._db.read_prefix(keys.copies, await self._db.revision())}
+
+    def _leave(self, reason: Reason, files: Mapping[str, StoredFile]) -> None:
+        self._report.files_left.setdefault(reason, Size()).add(file.size for file in files.values())
+
+    def _leave_claimed(self, claims: list[Claim], files: Mapping[str, StoredFile]) -> None:
+        report = self._report
+        if others := [claim for claim in claims if claim.store != self._identity.id]:
+            report.note_claims(others)
+        else:
+            report.other_stores = sorted({*report.other_stores, self._identity.original})
+        self._leave("claimed" if others else "foreign", files)
 
     async def _delete_records(self, named: set[str]) -> tuple[set[str], set[str]]:
         """Delete the records that are due. Returns the copies that are needed, and those in their grace period."""

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
 from replica.text.output import format_bytes
 from synod.metadata.model import FILE_TYPE
 
+if TYPE_CHECKING:
+    from synod.metadata.storage.claims import Claim
+
 Progress: TypeAlias = Callable[[str, int, int], object]
 """Called with the current stage, its steps done, and its steps in all."""
 
-Reason: TypeAlias = Literal["grace", "pinned", "deferred", "unregistered", "legacy", "foreign", "unreachable", "recent"]
+Reason: TypeAlias = Literal[
+    "grace", "pinned", "deferred", "unregistered", "legacy", "foreign", "claimed", "unreachable", "recent"
+]
 
 REASONS: Final[Mapping[Reason, str]] = {
     "grace": "within the grace period; synod md gc --grace 0 removes them now",
@@ -23,6 +28,7 @@ REASONS: Final[Mapping[Reason, str]] = {
     "unregistered": "never registered, so a spool may still hold their record; synod md gc --unregistered removes them",
     "legacy": "from an earlier release or an import, so stores may share them; synod md gc --legacy removes them",
     "foreign": "written under another store id; if that store is gone, synod md gc --adopt ID removes them",
+    "claimed": "a copy of this store may need them; if it is gone, synod md gc --drop-claim ID removes them",
     "unreachable": "their storage is out of reach; run synod md gc --artifacts ROOT where it can be written",
     "recent": "span files of the last hour, whose trace may yet be committed; a later synod md gc removes them",
 }
@@ -74,6 +80,14 @@ class Deletion(msgspec.Struct, kw_only=True):
     """The ids of the stores whose adoption it withdrew, or found withdrawn."""
     remains: list[str] = []
     """Of a purge: where its content may still be, each with what removes it there."""
+    claimants: dict[str, str] = {}
+    """The copies of this store that have ``claimed`` files, by id: each one's cluster, or its host and directory."""
+    dropped_claims: list[str] = []
+    """Of a garbage collection: the ids of the copies whose claims it has removed."""
+
+    def note_claims(self, claims: Iterable[Claim]) -> None:
+        """Name the copies for which files are left."""
+        self.claimants.update((claim.store, claim.where) for claim in claims)
 
 
 class ObjectUsage(msgspec.Struct, kw_only=True):
@@ -130,10 +144,11 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
         yield f"would remove {format_bytes(report.point_bytes)} of points"
     if report.files.count:
         yield f"{'would remove' if report.dry_run else 'removed'} {_describe_files(report.files)}"
+    named = {"foreign": report.other_stores, "claimed": [f"{store} at {at}" for store, at in report.claimants.items()]}
     for reason, size in report.files_left.items():
-        stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
+        stores = f" ({', '.join(named[reason])})" if reason in named else ""
         yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
-    yield from _describe_adoptions(report)
+    yield from _describe_other_stores(report)
     yield from (f"remains: {each}" for each in report.remains)
     if not (report.deleted or report.purged or report.traces or report.files.count or report.files_left):
         yield "nothing to remove"
@@ -144,7 +159,9 @@ def advise_removal(run: int) -> str:
     return f"`synod md delete {run} --cascade` removes it"
 
 
-def _describe_adoptions(report: Deletion) -> Iterator[str]:
+def _describe_other_stores(report: Deletion) -> Iterator[str]:
+    for store in report.dropped_claims:
+        yield f"the claim of the copy {store} is dropped"
     for store in report.withdrawn:
         yield f"the files of the store {store} {'would not be' if report.dry_run else 'are not'} adopted any more"
     for store in report.adopted:

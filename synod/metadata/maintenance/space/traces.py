@@ -13,9 +13,10 @@ from synod.metadata.maintenance.space.adoptions import Adoptions
 from synod.metadata.maintenance.space.reports import Deletion, Reason, Size
 from synod.metadata.model import now_ms
 from synod.metadata.storage.batching import IN_FLIGHT, map_concurrently
+from synod.metadata.storage.claims import Claim, ClaimReader
 from synod.metadata.storage.database import reclaiming
 from synod.metadata.storage.file_access import require_same_store
-from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.storage.file_storage import StoredDirectory, StoredFile
 from synod.metadata.storage.id_scan import distinct_ids
 from synod.metadata.storage.trace_keys import TIME_MS_MAX, position
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -41,6 +42,7 @@ class TraceDeleter:
     Args:
         removable: tests whether files may be removed from a location. With None, all are left to gc.
         adopt: the ids of other stores whose files count as this store's; by default those that it has adopted.
+        gone: the ids of the copies whose claims no longer count.
     """
 
     def __init__(
@@ -50,9 +52,11 @@ class TraceDeleter:
         *,
         removable: Callable[[str], bool] | None = bool,
         adopt: Collection[str] | None = None,
+        gone: Collection[str] = (),
     ) -> None:
         self._traces, self._db, self._files = traces, traces.backend.db, traces.files
         self._report, self._removable, self._adopt = report, removable, adopt
+        self._claims = ClaimReader(traces.backend.files.identity, self._files.options, gone)
 
     async def experiments(self) -> list[int]:
         """Return the native ids of the experiments that have traces. Reads one key of each."""
@@ -130,7 +134,7 @@ class TraceDeleter:
                 elif before_ms is not None and file.time_ms > before_ms:
                     self._count([file.size], "grace")
                 else:
-                    due[name] = file.size
+                    due[name] = file
             await self._remove(directory, due, "pinned" if pinned else None)
 
     async def collect_links(self) -> None:
@@ -172,12 +176,22 @@ class TraceDeleter:
             return any(directory.is_mounted() for directory in self._files.stored(self._files.directory(store)))
         return False
 
-    async def _remove(self, directory: StoredDirectory, sizes: dict[str, int] | None, reason: Reason | None) -> None:
+    async def _remove(
+        self, directory: StoredDirectory, files: dict[str, StoredFile] | None, reason: Reason | None
+    ) -> None:
         """Remove the given files of a directory, by default all, unless there is a reason to leave them."""
+
+        claims, claimed_sizes = set[Claim](), list[int]()
 
         def remove() -> list[int]:
             require_same_store(directory.location)
-            chosen = {name: file.size for name, file in directory.files().items()} if sizes is None else sizes
+            chosen = {}
+            for name, file in (directory.files() if files is None else files).items():
+                if reason is None and (covering := self._claims.covering(directory.root, file.time_ms)):
+                    claims.update(covering)
+                    claimed_sizes.append(file.size)
+                else:
+                    chosen[name] = file.size
             if chosen and reason is None and not self._report.dry_run:
                 directory.remove(chosen)
                 directory.remove_empty_directories()
@@ -188,6 +202,8 @@ class TraceDeleter:
                 self._count(await asyncio.to_thread(remove), reason)
             except Exception as error:  # noqa: BLE001 - a file system's driver may raise anything
                 self._report.errors.append(f"{directory.location}: {error}")
+        self._report.note_claims(claims)
+        self._count(claimed_sizes, "claimed")
 
     def _count(self, sizes: Sequence[int], left: Reason | None) -> None:
         if sizes:

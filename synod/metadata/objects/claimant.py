@@ -1,0 +1,172 @@
+"""How a copy of a store claims the files that it has inherited; see `synod.metadata.storage.claims`.
+
+The first client that opens a copy finds the roots that hold those files, and records them in the copy. Every client
+that opens it then writes the claim into those that it reaches itself. A root behind a console is left to that console.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.client import Compare, KeyValue, Put
+from replica.client.errors import PermissionDenied, StorageFull, SynodError
+from replica.files.scratch_files import is_in_scratch_directory
+from replica.system.platforms import native_path
+from synod.metadata.model import now_ms
+from synod.metadata.model.errors import logger
+from synod.metadata.objects.file_registry import Registration
+from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
+from synod.metadata.storage.codec import encode
+from synod.metadata.storage.database import Database
+from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_root, to_location
+from synod.metadata.storage.identity import StoreIdentity
+
+FORMAT: Final = 1
+
+
+class Inheritance(msgspec.Struct, frozen=True, kw_only=True):
+    """What a copy has recorded about its inherited files. A further copy has another id, and records its own."""
+
+    format: int = FORMAT
+    store: str
+    time_ms: int
+    """When it was first opened."""
+    roots: list[str]
+    """As `FilePath.root`."""
+    claimed: list[str] = []
+    """The object stores among them that have the claim, and so need no request. Directories are always checked."""
+
+
+class Claimant:
+    """Makes the claims of one store, if it is a copy."""
+
+    def __init__(self, db: Database, identity: StoreIdentity) -> None:
+        self._db, self._identity = db, identity
+        self.served_root = ""
+        """Set by a console: the URI of its root, which it reaches directly."""
+
+    async def claim_at_open(self, seed: KeyValue) -> None:
+        """The `Database.on_open` of a store. It raises nothing, since it may be part of a logging call."""
+        self._identity.learn(seed.value)
+        try:
+            problems = await self._claim((), None, is_renewal=False)
+        except SynodError as error:
+            problems = [error.reason]
+        for problem in problems:
+            logger.warning("this store is a copy, and has not yet claimed the files that it shares: %s", problem)
+
+    async def renew(self, roots: Collection[str], storage_options: Mapping[str, Any] | None) -> list[str]:
+        """Find the inherited files again, and claim them, also in the ``roots`` of a collection. Returns the errors."""
+        await self._identity.read()
+        problems = await self._claim(roots, storage_options, is_renewal=True)
+        return [f"the files that this copy shares were not claimed: {problem}" for problem in problems]
+
+    def _must_claim(self) -> bool:
+        """Return False for an original, and for the temporary store from which a backup is read or rehearsed."""
+        identity, access = self._identity, StoreAccess(self._db.keys.prefix.decode())
+        if identity.id == identity.original or not access.owns_store(identity.original):  # a writer can forge it
+            return False
+        return not is_in_scratch_directory(identity.directory)
+
+    async def _claim(self, named: Collection[str], options: Mapping[str, Any] | None, *, is_renewal: bool) -> list[str]:
+        if not self._must_claim():
+            return []
+        (item,) = await self._db.fetch_nearby([self._db.keys.inheritance])
+        record = stored = self._decode(item)
+        if record is None or is_renewal:
+            time_ms = record.time_ms if record else now_ms()
+            if (roots := await self._find_roots()) is None:
+                return []
+            record = Inheritance(store=self._identity.id, time_ms=time_ms, roots=roots)
+        # The same directory may have held an earlier copy, whose claim covers less. A cluster's name tells its backup.
+        since_ms = record.time_ms if self._identity.directory else 0
+        claimed, problems = set(stored.claimed if stored else ()), []
+        for root in record.roots:
+            try:
+                if (is_renewal or root not in claimed) and await self._reaches(root, named):
+                    await asyncio.to_thread(self._write, root, options, record.time_ms, since_ms)
+                    claimed |= set() if root.startswith("/") else {root}
+            except Exception as error:  # noqa: BLE001 - a file system's driver may raise anything
+                problems.append(f"{root}: {error}")
+        if (record := replace(record, claimed=sorted(claimed))) != stored:
+            await self._store(record, item)
+        if stored is None or is_renewal:
+            await self._warn_of_buckets({root for root in record.roots if not root.startswith("/")} - claimed)
+        return problems
+
+    async def _warn_of_buckets(self, unclaimed: set[str]) -> None:
+        """Name the object stores that neither this process nor a console will claim."""
+        if (record := await self._db.artifact_root.recorded(refresh=False)) and record.consoles:
+            unclaimed = unclaimed - {record.root}
+        for root in sorted(unclaimed):
+            logger.warning("this store is a copy. To claim its files in %s, run `synod md gc --artifacts` on it", root)
+
+    def _decode(self, item: KeyValue | None) -> Inheritance | None:
+        with suppress(msgspec.MsgspecError):
+            record = item and msgspec.msgpack.decode(item.value, type=Inheritance)
+            if record and (record.format, record.store) == (FORMAT, self._identity.id):
+                return record
+        return None
+
+    async def _store(self, record: Inheritance, earlier: KeyValue | None) -> None:
+        """Record it if this client can. That only spares later clients the search."""
+        db, key = self._db, self._db.keys.inheritance
+        conditions = [
+            Compare(db.keys.layout, "mod", "=", db.layout_revision),
+            Compare(key, "mod", "=", earlier.mod_revision if earlier else 0),
+        ]
+        with suppress(PermissionDenied, StorageFull):
+            await db.store.transaction(conditions, [Put(key, encode(record))])
+
+    async def _find_roots(self) -> list[str] | None:
+        """Return the roots of the files that this store has not written itself; None if it has no file at all."""
+        db, keys, revision = self._db, self._db.keys, self._db.newest_revision
+        roots, has_files = set[str](), False
+        async for page in db.scan_prefix(keys.registrations, revision):
+            has_files = True
+            for item in page:
+                with suppress(msgspec.MsgspecError):  # any writer can put nonsense there
+                    registration = msgspec.msgpack.decode(item.value, type=Registration)
+                    if registration.store != self._identity.id and (path := parse_path(registration.uri)):
+                        roots.add(path.root)
+        if traces := await db.get_key(keys.trace_root, revision):
+            roots.add(to_location(traces.value.decode(errors="replace")))
+        with suppress(PermissionDenied):
+            uris = [record.artifact.uri for record in await db.pins.all_records(revision)]
+            roots.update(to_location(pinned_root(uri)) for uri in uris if is_pinned(uri))
+        return sorted(roots) if roots or has_files else None
+
+    async def _reaches(self, root: str, named: Collection[str]) -> bool:
+        """Return True if this process may write a claim into a root. A record alone sends it to no server."""
+        record = await self._db.artifact_root.recorded(refresh=False)
+        is_served = record is not None and bool(record.consoles) and root == to_location(record.root)
+        own = self.served_root or root_uri(os.environ.get(ROOT_VARIABLE) or (record.root if record else ""))
+        is_own, is_named = root == to_location(own), bool(self.served_root or os.environ.get(ROOT_VARIABLE))
+        if not root.startswith("/"):
+            return (is_own and is_named) or (not is_served and (is_own or root in named))
+        return await asyncio.to_thread(
+            _is_usable, native_path(root), is_root=is_own or root in named, is_served=is_served and not self.served_root
+        )
+
+    def _write(self, root: str, options: Mapping[str, Any] | None, time_ms: int, since_ms: int) -> None:
+        from synod.metadata.storage.claims import ClaimDirectory
+
+        identity = self._identity
+        where = f"{socket.gethostname()}:{identity.directory}" if identity.directory else self._db.store.cluster
+        ClaimDirectory(root, identity.original, options).add(identity.id, time_ms, where, since_ms=since_ms)
+
+
+def _is_usable(path: str, *, is_root: bool, is_served: bool) -> bool:
+    """Return True if a directory here is a root. A console could not remove another user's claim from its own."""
+    if not os.path.isdir(path if is_root else os.path.join(path, STORES)):
+        return False
+    return not (is_served and hasattr(os, "geteuid")) or os.stat(path).st_uid == os.geteuid()
