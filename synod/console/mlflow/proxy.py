@@ -100,7 +100,7 @@ class ArtifactProxy:
     async def _is_plain(self, store: MlflowStore, paths: ProxyPaths, owner: RunPath, revision: int) -> bool:
         """Return True if a run's file is known to be the one in its directory, without reading the run's tree."""
         is_plain = await self._trees.has_no_native_files(store.metadata.backend, owner.run, revision)
-        return is_plain and await paths.is_recorded(
+        return is_plain and await paths.is_only_upload(
             owner, join(self._root.path_of(owner.directory.uri) or "", owner.name)
         )
 

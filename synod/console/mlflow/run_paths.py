@@ -5,19 +5,25 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
+from functools import cached_property
 from typing import Final, NamedTuple
 
+import msgspec
+
+from replica.client import KeyValue
 from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
+from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
+from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from synod.metadata.storage.file_paths import is_pinned, parse_path
+from synod.metadata.storage.file_paths import is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
-from synod.metadata.uploads.files import upload_id
+from synod.metadata.uploads.files import registration_keys, upload_id
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""
@@ -42,6 +48,11 @@ class ProxyPaths:
     def __init__(self, root: ArtifactRoot, store: MlflowStore, revision: int) -> None:
         self._root, self._store, self._backend, self._revision = root, store, store.metadata.backend, revision
         self.scope = ArtifactScope(root, self._backend, revision)
+
+    @cached_property
+    def shared(self) -> SharedFiles:
+        """The files that the store's original or its copies may need."""
+        return SharedFiles(self._backend, to_location(self._root.uri))
 
     async def run_of(self, path: str) -> RunPath | None:
         """Return the run whose artifact URI holds a path."""
@@ -73,8 +84,15 @@ class ProxyPaths:
 
     async def is_recorded(self, owner: RunPath, stored: str) -> bool:
         """Return True if the run has an artifact for its upload to a path of the root."""
+        return await self._read_external(owner, stored) is not None
+
+    async def is_only_upload(self, owner: RunPath, stored: str) -> bool:
+        """Like `is_recorded`, and False if a later upload of that name may lie elsewhere; see `upload_path`."""
+        return (item := await self._read_external(owner, stored)) is not None and item.version == 1
+
+    async def _read_external(self, owner: RunPath, stored: str) -> KeyValue | None:
         key = self._backend.keys.external(upload_id(owner.run, owner.name, self._root.uri_of(stored)))
-        return await self._backend.db.get_key(key, self._revision) is not None
+        return await self._backend.db.get_key(key, self._revision)
 
     async def stored_path(self, owner: RunPath, path: str) -> str:
         """Return where an upload to a run's path is stored. A file that was stored at that path stays there."""
@@ -87,15 +105,23 @@ class ProxyPaths:
         """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
         stored, generations = await self.stored_path(owner, path), itertools.count()
         while await self.find_obstacle(txn, stored):
+            if passed := await self._read_external(owner, stored):
+                txn.put(passed.key, passed.value)  # downloads read this key anyway, and see that it was written again
             stored = await self.private_path(owner, next(generations))
         return stored
 
     async def find_obstacle(self, txn: TransactionBuilder, stored: str) -> str:
         """Return why a path of the root must not be written, or an empty string."""
         file = parse_path(self._root.uri_of(stored))
-        if file is not None and await self._backend.files.is_retired(txn, file):
+        if file is None or file.kind != "mlflow":
+            return ""
+        if await self._backend.files.is_retired(txn, file):
             return "it was removed as garbage, and a late request may remove it again. Use another name"
-        return ""
+        # The lock reads both keys anyway. Only an upload that replaces a file asks the root for claims.
+        await txn.prefetch(registration_keys(self._backend, file))
+        if (item := await txn.peek(self._backend.keys.registration(file))) is None:
+            return ""
+        return await self.shared.explain(stored, msgspec.msgpack.decode(item.value, type=Registration).time_ms)
 
     async def version_of(self, path: str) -> tuple[Artifact, str] | None:
         """Return the version whose `VERSION_DIRECTORY` holds a path, and the name in it. Raises `MlflowError`."""

@@ -110,6 +110,8 @@ class ArtifactUploads:
                 raise WrongState(f"the store protects its versions, which {path!r} may hold. Nothing was deleted")
         for each in stored:
             await paths.scope.require(each, write=True)
+            if obstacle := await paths.shared.explain(each):
+                raise WrongState(f"{path!r} was not deleted: {obstacle}")
         groups = [group for each in stored if (group := parse_path(self._root.uri_of(each)))]
         reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         held = [group for group in groups if await check_deletion(backend, reading, group)]

@@ -35,9 +35,8 @@ async def register_upload(
     keys, path = backend.keys, parse_path(uri)
     if path is None or not path.inner or (path.kind != "mlflow" and not is_known):
         return None
-    native_id = padded_native_id(path.name)
-    owner_key = keys.external(external_id_of(path.name)) if native_id is None else keys.object(native_id)
-    await txn.prefetch([owner_key, keys.registration(path)])
+    owner_key, _ = needed = registration_keys(backend, path)
+    await txn.prefetch(needed)
     await backend.files.require_available(txn, uri)
     if path.kind == "mlflow":
         txn.delete(keys.release(path))
@@ -49,8 +48,16 @@ async def register_upload(
     if (item := await txn.get(keys.registration(path))) is not None:
         earlier = msgspec.msgpack.decode(item.value, type=Registration)
         return earlier if path.kind != "mlflow" else replace(earlier, uri=uri, time_ms=now_ms(), indexed=indexed)
-    is_exclusive = is_private or (native_id is None and owner is not None)  # every store has the same native ids
+    # Every store has the same native ids.
+    is_exclusive = is_private or (padded_native_id(path.name) is None and owner is not None)
     return Registration(uri, await backend.files.identity.ensure() if is_exclusive else "", now_ms(), indexed)
+
+
+def registration_keys(backend: Backend, path: FilePath) -> tuple[bytes, bytes]:
+    """Return the keys that `register_upload` reads: that of the directory's owner, and the file's registration."""
+    keys, native_id = backend.keys, padded_native_id(path.name)
+    owner = keys.external(external_id_of(path.name)) if native_id is None else keys.object(native_id)
+    return owner, keys.registration(path)
 
 
 def upload_id(run: int, name: str, uri: str) -> str:

@@ -1,0 +1,202 @@
+"""A store and its copies leave each other's files alone."""
+
+import os
+import shutil
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from replica.client import connect_async
+from synod.console import Settings, create_app
+from synod.filestore.errors import Unavailable
+from synod.metadata import AsyncMetadata
+from synod.metadata.maintenance.check import check
+from synod.metadata.maintenance.space.reports import describe_deletion
+from synod.metadata.model import now_ms
+from synod.metadata.storage.file_storage import StoredDirectory
+from tests.support.nodes import eventually
+from tests.support.space import contents, fetch, log_model, train
+
+pytestmark = pytest.mark.heavy
+
+PROXY = "/api/2.0/mlflow-artifacts/artifacts"
+API = "/api/2.0/mlflow"
+
+
+@pytest.fixture
+def stores(tmp_path, root):
+    """Opens stores by name, and copies them."""
+
+    @asynccontextmanager
+    async def open_store(name):
+        async with connect_async(f"file:{tmp_path / name}") as store:
+            yield AsyncMetadata(store)
+            assert not (await check(store)).faults
+
+    @asynccontextmanager
+    async def serve(name):
+        url = f"file:{tmp_path / name}"
+        app = create_app(Settings(endpoints=url, artifacts=str(root)))
+        async with (
+            app.router.lifespan_context(app),
+            httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as http,
+        ):
+            yield http
+
+    async def copy(source, name):
+        """Copy a store, read from the copy, and return its id once the storage's clock has advanced."""
+        shutil.rmtree(tmp_path / name, ignore_errors=True)
+        shutil.copytree(tmp_path / source, tmp_path / name)
+        async with open_store(name) as md:
+            await md.assets()
+            opened_ms, clock = now_ms(), tmp_path / "clock"
+            await eventually(lambda: clock.touch() or clock.stat().st_mtime * 1000 > opened_ms + 1, "a later time")
+            return await md.backend.files.identity.read()
+
+    return SimpleNamespace(open=open_store, serve=serve, copy=copy)
+
+
+@pytest.fixture
+async def run(stores):
+    async with stores.open("original") as md:
+        return await train(md)
+
+
+def left(report):
+    return {reason: size.count for reason, size in report.files_left.items()}
+
+
+async def test_the_original_leaves_a_copys_files_until_its_claim_is_dropped(stores, run, root, tmp_path):
+    copy = await stores.copy("original", "copy")
+    async with stores.open("original") as md:
+        await md.purge(await md.archive(run.model))
+        await md.delete(run.id, cascade=True)
+        report = await md.gc(grace_s=0, unregistered=True, legacy=True)
+        assert (fetch(run.model), fetch(run.file), left(report)) == (b"weights", b"plot", {"claimed": 2})
+        (line,) = describe_deletion(report)
+        assert all(part in line for part in ("--drop-claim", copy, str(tmp_path / "copy")))
+        assert (await md.gc(grace_s=0, drop_claim=copy, dry_run=True)).files.count == 2
+        assert left(await md.gc(grace_s=0)) == {"claimed": 2}
+        report = await md.gc(grace_s=0, drop_claim=copy)
+        assert (report.files.count, report.dropped_claims, contents(root)) == (2, [copy], [])
+
+
+async def test_keep_removes_only_the_checkpoints_that_are_newer_than_the_copy(stores, root):
+    async with stores.open("original") as md, md.execution("synod.run") as first:
+        inherited = await log_model(first, b"inherited")
+    await stores.copy("original", "copy")
+    async with stores.open("original") as md, md.resume(first.id, reopen=True) as resumed:
+        for epoch in range(3):
+            await log_model(resumed, b"epoch %d" % epoch, keep=1)
+    assert fetch(inherited) == b"inherited"
+    assert [each for each in contents(root) if each.startswith(b"epoch")] == [b"epoch 2"]
+
+
+async def test_files_stay_claimed_if_a_move_of_the_root_gives_them_new_times(stores, run, root):
+    await stores.copy("original", "copy")
+    for path in root.glob("stores/*[0-9a-f]/**/*"):
+        os.utime(path)
+    async with stores.open("original") as md:
+        assert left(await md.delete(run.id, cascade=True)) == {"claimed": 2}
+
+
+async def test_a_new_copy_in_the_place_of_an_earlier_one_claims_its_files_too(stores, run):
+    await stores.copy("original", "copy")
+    async with stores.open("original") as md:
+        later = await train(md)
+    await stores.copy("original", "copy")
+    async with stores.open("original") as md:
+        assert left(await md.delete(later.id, cascade=True)) == {"claimed": 2}
+
+
+async def test_a_claim_binds_other_copies_until_they_adopt_it_and_no_unrelated_store(stores, run, root):
+    async with stores.open("original") as md:
+        original = (await md.usage()).store
+    async with stores.open("unrelated") as md:
+        unrelated = await train(md)
+    first = await stores.copy("original", "first")
+    await stores.copy("first", "second")
+    async with stores.open("unrelated") as md:
+        assert (await md.delete(unrelated.id, cascade=True)).files.count == 2
+    async with stores.open("second") as md:
+        await md.delete(run.id, cascade=True)
+        assert left(await md.gc(grace_s=0, adopt=original)) == {"claimed": 2}
+        report = await md.gc(grace_s=0, adopt=first)
+        assert (report.files.count, report.dropped_claims) == (2, [first])
+
+
+async def test_a_copy_that_still_runs_claims_again(stores, run):
+    copy = await stores.copy("original", "copy")
+    async with stores.open("original") as md:
+        await md.gc(drop_claim=copy)
+    async with stores.open("copy") as md:
+        await md.get(run.id)
+    async with stores.open("original") as md:
+        assert left(await md.delete(run.id, cascade=True)) == {"claimed": 2}
+
+
+async def test_a_copy_that_has_relocated_its_files_claims_no_more_in_the_old_root(stores, run, root, tmp_path):
+    copy = await stores.copy("original", "copy")
+    async with stores.open("copy") as md:
+        await md.relocate(root, shutil.copytree(root, tmp_path / "own"))
+        await md.gc()
+    async with stores.open("original") as md:
+        await md.gc(drop_claim=copy)
+    async with stores.open("copy") as md:
+        await md.get(run.id)
+    async with stores.open("original") as md:
+        assert (await md.delete(run.id, cascade=True)).files.count == 2
+
+
+async def test_no_file_is_removed_while_the_claims_cannot_be_listed(stores, run, monkeypatch):
+    files = StoredDirectory.files
+
+    def fail_for_claims(directory):
+        if directory.location.endswith("-claims"):
+            raise Unavailable("the storage is down")
+        return files(directory)
+
+    monkeypatch.setattr(StoredDirectory, "files", fail_for_claims)
+    async with stores.open("original") as md:
+        report = await md.delete(run.id, cascade=True)
+    assert (left(report), fetch(run.model)) == ({"unreachable": 2}, b"weights")
+
+
+async def test_pinned_copies_stay_for_both_stores(stores, run, root):
+    async with stores.open("original") as md:
+        await md.protect("production")
+        await md.alias("net@production", run.model)
+    await stores.copy("original", "copy")
+    for name in ("original", "copy"):
+        async with stores.open(name) as md:
+            async with md.execution("synod.run") as training:
+                await md.alias("net@production", await log_model(training, name.encode()))
+            await md.gc(grace_s=0)
+    async with stores.open("original") as md:
+        await md.gc(grace_s=0)
+    (pinned,) = root.glob("stores/protected-*")
+    assert {b"weights", b"original", b"copy"} <= set(contents(pinned))
+
+
+@pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
+async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, writer, reader):
+    async with stores.serve("original") as http:
+        run = (await http.post(f"{API}/runs/create", json={"experiment_id": "0"})).json()["run"]
+        model = (await http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]
+        urls = [f"{PROXY}/{each['info']['artifact_uri'].partition(':/')[2]}/file" for each in (run, model)]
+        for url in urls:
+            (await http.put(url, content=b"shared")).raise_for_status()
+    await stores.copy("original", "copy")
+    async with stores.serve(writer) as http:
+        advice = "--drop-claim" if writer == "original" else "--adopt"
+        refused = [await http.put(urls[1], content=b"new"), *[await http.delete(url) for url in urls]]
+        assert [advice in response.text for response in refused] == [True] * 3
+        for content in (b"new", b"newer"):
+            (await http.put(urls[0], content=content)).raise_for_status()
+            assert (await http.get(urls[0])).content == content
+        (await http.put(f"{urls[0]}-2", content=b"own")).raise_for_status()
+        (await http.delete(f"{urls[0]}-2")).raise_for_status()
+    async with stores.serve(reader) as http:
+        assert [(await http.get(url)).content for url in urls] == [b"shared"] * 2
