@@ -40,7 +40,7 @@ COSTS: Final[Mapping[str, CallCost]] = {
     **dict.fromkeys(WRITING - {"update"}, CallCost(writes=1)),
     **dict.fromkeys(("read", "scan", "list-runs"), CallCost(reads=1)),
     "update": CallCost(writes=1, reads=1),
-    "start_run": CallCost(3, 0, 7, 32.9),
+    "start_run": CallCost(3, 0, 6, 32.9),
     "end_run": CallCost(2, 0, 5, 16.4),
     "log_metrics": CallCost(1, 0, 1, 4.3),
     "log_model": CallCost(1, 0, 6, 16.9),

@@ -146,7 +146,7 @@ def remove(
         if plan.unknown and not include_unknown:
             fail(
                 f"nothing was changed: this cluster has no record of writing {plan.unknown[0]}. If no other cluster "
-                f"with a team {name} uses this root, such as one from which it was restored, add --include-unknown",
+                f"with a team {name} uses this root, such as its original or a restored copy, add --include-unknown",
                 FAILED,
             )
         if not yes and click.prompt("To delete all this permanently, type the team's name") != name:

@@ -65,8 +65,10 @@ class Claimant:
             logger.warning("this store is a copy, and has not yet claimed the files that it shares: %s", problem)
 
     async def renew(self, roots: Collection[str], storage_options: Mapping[str, Any] | None) -> list[str]:
-        """Find the inherited files again, and claim them, also in the ``roots`` of a collection. Returns the errors."""
-        await self._identity.read()
+        """Find the inherited files again, and claim them, also in the ``roots`` of a collection. Returns the errors.
+
+        The store's identity must have been read.
+        """
         problems = await self._claim(roots, storage_options, is_renewal=True)
         return [f"the files that this copy shares were not claimed: {problem}" for problem in problems]
 

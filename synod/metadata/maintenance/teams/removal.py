@@ -69,7 +69,10 @@ async def plan_removal(store: AsyncStore, team: str, roots: Sequence[str] = ()) 
 
 
 async def _find_unknown(store: AsyncStore, team: str, places: Sequence[DirectFiles | ServedFiles]) -> list[str]:
-    """Return the directories that neither have the id of the team's store nor are recorded in it."""
+    """Return the directories that neither have the id of the team's store nor are recorded in it.
+
+    That includes the directory of the claims, if a copy of the store has made one.
+    """
     db = Database(store, prefix=team_prefix(team))
     identity = StoreIdentity(db)
     store_id = await identity.peek()

@@ -16,8 +16,10 @@ from synod.metadata.maintenance.check import check
 from synod.metadata.maintenance.space.reports import describe_deletion
 from synod.metadata.model import now_ms
 from synod.metadata.storage.file_storage import StoredDirectory
+from synod.metadata.traces.store import BATCHES_MAX
 from tests.support.nodes import eventually
 from tests.support.space import contents, fetch, log_model, train
+from tests.support.traces import TraceClient, span, trace_id
 
 pytestmark = pytest.mark.heavy
 
@@ -200,3 +202,21 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
         (await http.delete(f"{urls[0]}-2")).raise_for_status()
     async with stores.serve(reader) as http:
         assert [(await http.get(url)).content for url in urls] == [b"shared"] * 2
+
+
+async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, monkeypatch):
+    identity = trace_id(1)
+    async with stores.serve("original") as http:
+        (await TraceClient(http).export(span(identity))).raise_for_status()
+    await stores.copy("original", "copy")
+    async with stores.serve("original") as http:
+        for number in range(2, BATCHES_MAX + 3):
+            (await TraceClient(http).export(span(identity, number))).raise_for_status()
+    async with stores.serve("copy") as http:
+        assert len((await TraceClient(http).get(identity))["spans"]) == 1
+    async with stores.open("original") as md:
+        monkeypatch.setattr("synod.metadata.maintenance.space.traces.UNCOMMITTED_MS", -60_000)
+        report = await md.gc(grace_s=0, keep_traces_s=0)
+        assert (report.traces, left(report)) == (1, {"claimed": 1})
+    async with stores.serve("copy") as http:
+        assert len((await TraceClient(http).get(identity))["spans"]) == 1
