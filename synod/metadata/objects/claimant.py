@@ -92,11 +92,12 @@ class Claimant:
         # The same directory may have held an earlier copy, whose claim covers less. A cluster's name tells its backup.
         since_ms = record.time_ms if self._identity.directory else 0
         claimed, problems = set(stored.claimed if stored else ()), []
-        for root in record.roots:
+        for root in await self._with_own_root(record.roots):
             try:
                 if (is_renewal or root not in claimed) and await self._reaches(root, named):
-                    await asyncio.to_thread(self._write, root, options, record.time_ms, since_ms)
-                    claimed |= set() if root.startswith("/") else {root}
+                    is_written = await asyncio.to_thread(self._write, root, options, record.time_ms, since_ms)
+                    if is_written and not root.startswith("/"):
+                        claimed.add(root)
             except Exception as error:  # noqa: BLE001 - a file system's driver may raise anything
                 problems.append(f"{root}: {error}")
         if (record := replace(record, claimed=sorted(claimed))) != stored:
@@ -147,24 +148,35 @@ class Claimant:
             roots.update(to_location(pinned_root(uri)) for uri in uris if is_pinned(uri))
         return sorted(roots) if roots or has_files else None
 
+    async def _own_root(self) -> str:
+        record = await self._db.artifact_root.recorded(refresh=False)
+        return to_location(
+            self.served_root or root_uri(os.environ.get(ROOT_VARIABLE) or (record.root if record else ""))
+        )
+
+    async def _with_own_root(self, roots: list[str]) -> list[str]:
+        """Add this process's directory if it lacks one of the roots: readers then look for the files in its own."""
+        own = await self._own_root()
+        is_missing = any(root.startswith("/") and not os.path.isdir(native_path(root)) for root in roots)
+        return [*roots, own] if is_missing and own.startswith("/") and own not in roots else roots
+
     async def _reaches(self, root: str, named: Collection[str]) -> bool:
         """Return True if this process may write a claim into a root. A record alone sends it to no server."""
         record = await self._db.artifact_root.recorded(refresh=False)
         is_served = record is not None and bool(record.consoles) and root == to_location(record.root)
-        own = self.served_root or root_uri(os.environ.get(ROOT_VARIABLE) or (record.root if record else ""))
-        is_own, is_named = root == to_location(own), bool(self.served_root or os.environ.get(ROOT_VARIABLE))
+        is_own, is_named = root == await self._own_root(), bool(self.served_root or os.environ.get(ROOT_VARIABLE))
         if not root.startswith("/"):
             return (is_own and is_named) or (not is_served and (is_own or root in named))
         return await asyncio.to_thread(
             _is_usable, native_path(root), is_root=is_own or root in named, is_served=is_served and not self.served_root
         )
 
-    def _write(self, root: str, options: Mapping[str, Any] | None, time_ms: int, since_ms: int) -> None:
+    def _write(self, root: str, options: Mapping[str, Any] | None, time_ms: int, since_ms: int) -> bool:
         from synod.metadata.storage.claims import ClaimDirectory
 
         identity = self._identity
         where = f"{socket.gethostname()}:{identity.directory}" if identity.directory else self._db.store.cluster
-        ClaimDirectory(root, identity.original, options).add(identity.id, time_ms, where, since_ms=since_ms)
+        return ClaimDirectory(root, identity.original, options).add(identity.id, time_ms, where, since_ms=since_ms)
 
 
 def _is_usable(path: str, *, is_root: bool, is_served: bool) -> bool:

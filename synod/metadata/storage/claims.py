@@ -15,13 +15,15 @@ import os
 import re
 import threading
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from replica.files.atomic_files import flush_directory, write_atomically
-from synod.filestore.errors import ContentError, NoData
-from synod.filestore.remote import write_bytes
+from synod.filestore.errors import AccessDenied, ContentError, NoData
+from synod.filestore.remote import stat, write_bytes
+from synod.filestore.sources import Source
 from synod.metadata.storage.file_paths import STORE_ID, STORES
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.identity import StoreIdentity
@@ -62,6 +64,7 @@ class ClaimDirectory:
     """The claims on the files of the store ``original`` and of its copies, in one root."""
 
     def __init__(self, root: str, original: str, storage_options: Mapping[str, Any] | None) -> None:
+        self._root = Source(root.removesuffix("/") or root, storage_options, literal=True)
         self._directory = StoredDirectory(root, f"{STORES}/{original}-claims", storage_options)
 
     def read(self) -> list[Claim]:
@@ -85,13 +88,32 @@ class ClaimDirectory:
             raise ContentError(f"the claim {file.uri} has format {content.format}: upgrade Synod to remove files here")
         return content.where
 
-    def add(self, store: str, time_ms: int, where: str, *, since_ms: int) -> None:
-        """Write a copy's claim, unless it has one from ``since_ms`` or later."""
+    def add(self, store: str, time_ms: int, where: str, *, since_ms: int) -> bool:
+        """Write a copy's claim, unless it has one from ``since_ms`` or later. Return False if the root is empty.
+
+        That may be a volume which is not mounted. A claim in it would keep backups from noticing.
+        """
         matches = map(_NAME.fullmatch, self._directory.files())
         if any(match and match["store"] == store and int(match["time_ms"]) >= since_ms for match in matches):
-            return
-        file = self._directory.source.child(f"{store}-{time_ms}.json")
-        content = msgspec.json.encode(_Content(FORMAT, where))
+            return True
+        if self._is_root_empty():
+            return False
+        self._write(f"{store}-{time_ms}.json", msgspec.json.encode(_Content(FORMAT, where)))
+        return True
+
+    def _is_root_empty(self) -> bool:
+        if self._root.path is not None:
+            with os.scandir(self._root.path) as entries:
+                return next(entries, None) is None
+        try:
+            with suppress(AccessDenied):  # a team may read only its own directories
+                stat(self._root)
+        except NoData:
+            return True
+        return False
+
+    def _write(self, name: str, content: bytes) -> None:
+        file = self._directory.source.child(name)
         if file.path is None:
             write_bytes(file, content)
             return

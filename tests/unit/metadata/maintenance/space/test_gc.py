@@ -112,7 +112,7 @@ async def test_a_copy_of_a_store_has_a_new_id_until_it_adopts_the_old(root, tmp_
         report = await copy.gc(**EVERYTHING)
         assert (left(report), report.other_stores, fetch(run.model)) == ({"foreign": 2}, [original_id], b"weights")
         await copy.gc(grace_s=0, adopt=original_id)
-    assert contents(root) == []
+    assert contents(root / "stores" / original_id) == []
 
 
 async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(root, tmp_path):
@@ -135,6 +135,7 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
         )
     async with connect_async(f"file:{tmp_path}/copy") as store:
         copy = AsyncMetadata(store)
+        await copy.gc(drop_claim=third.backend.files.identity.id)
         assert (await copy.delete(runs[1].id, cascade=True)).files.count == 2
         await copy.delete(runs[2].id, cascade=True, remove_files=False)
         report = await copy.gc(grace_s=0)
@@ -149,7 +150,7 @@ async def test_an_adoption_lasts_until_it_is_withdrawn_and_no_copy_inherits_it(r
         for _ in range(2):
             assert (await copy.gc(withdraw=original_id, adopt=mistyped)).adopted == [mistyped]
         assert left(await copy.delete(runs[3].id, cascade=True)) == {"foreign": 2}
-    assert contents(root) == [b"plot", b"weights"]
+    assert contents(root / "stores" / original_id) == [b"plot", b"weights"]
 
 
 async def test_an_unregistered_upload_needs_its_flag_and_a_run_that_is_not_live(md, root):

@@ -220,3 +220,19 @@ async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, 
         assert (report.traces, left(report)) == (1, {"claimed": 1})
     async with stores.serve("copy") as http:
         assert len((await TraceClient(http).get(identity))["spans"]) == 1
+
+
+async def test_a_copy_claims_in_a_root_that_it_sees_at_another_path(stores, run, root, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("SYNOD_ARTIFACTS", str(mounted := root.rename(root.with_name("mounted"))))
+        await stores.copy("original", "copy")
+    mounted.rename(root)
+    async with stores.open("original") as md:
+        assert left(await md.delete(run.id, cascade=True)) == {"claimed": 2}
+
+
+async def test_no_claim_hides_that_a_root_is_empty(stores, run, root):
+    shutil.rmtree(root)
+    root.mkdir()
+    await stores.copy("original", "copy")
+    assert not list(root.iterdir())
