@@ -157,7 +157,8 @@ class Claimant:
     async def _with_own_root(self, roots: list[str]) -> list[str]:
         """Add this process's directory if it lacks one of the roots: readers then look for the files in its own."""
         own = await self._own_root()
-        is_missing = any(root.startswith("/") and not os.path.isdir(native_path(root)) for root in roots)
+        directories = [native_path(root) for root in roots if root.startswith("/")]
+        is_missing = not await asyncio.to_thread(all, map(os.path.isdir, directories))
         return [*roots, own] if is_missing and own.startswith("/") and own not in roots else roots
 
     async def _reaches(self, root: str, named: Collection[str]) -> bool:

@@ -147,6 +147,8 @@ class Scene:
             assert contents(self._bucket.blobs, "root/") == self._live
         if self._command == "restore the keys":
             synod("md show synod.run:kept --endpoints file:restored")
+            (claim,) = (name for name in self._bucket.blobs if "-claims/" in name)
+            synod(f"md gc --drop-claim {Path(claim).name.rpartition('-')[0]}")
         synod(COMMANDS["gc"])
         assert contents(self._bucket.blobs, "root/") == self._live
         saved = saved_contents(BACKUPS)

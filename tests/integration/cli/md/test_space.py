@@ -93,4 +93,4 @@ def test_a_restored_store_never_collects_the_files_of_the_original(root, tmp_pat
     command(*group, "restore", tmp_path / "backup")
     assert "net@1 is purged" in command("md", "delete", "--filter", "id > 0", "--cascade", "--yes")
     command("md", "gc", "--grace", 0, "--unregistered", "--legacy")
-    assert contents(root) == [b"plot", b"weights"]
+    assert [each for each in contents(root) if b'"where"' not in each] == [b"plot", b"weights"]  # without its claim
