@@ -58,12 +58,13 @@ EXEMPT = {
             "metadata/transfer/backup/trace_files",
             "metadata/maintenance/space/pinned_copies",
             "metadata/maintenance/teams/files",
+            "metadata/storage/claims",
         ),
     },
     "It only measures or compares files, and passes on no content.": {
         *("metadata/transfer/backup/occupancy", "metadata/maintenance/relocation", "metadata/maintenance/space/usage"),
         *("console/artifacts/pinned", "console/mlflow/version_downloads", "metadata/maintenance/space/remains"),
-        "console/artifacts/recorded_digests",
+        *("console/artifacts/recorded_digests", "metadata/maintenance/space/shared_files"),
     },
     "A console serves a path of its root to the caller, within `ArtifactScope` or `DataRoots`.": {
         *("console/artifacts/file_api", "console/artifacts/root", "console/mlflow/uploads", "console/pages/data"),

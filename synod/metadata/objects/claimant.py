@@ -26,7 +26,6 @@ from synod.metadata.objects.file_registry import Registration
 from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.file_access import StoreAccess
 from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_root, to_location
 from synod.metadata.storage.identity import StoreIdentity
 
@@ -74,8 +73,8 @@ class Claimant:
 
     def _must_claim(self) -> bool:
         """Return False for an original, and for the temporary store from which a backup is read or rehearsed."""
-        identity, access = self._identity, StoreAccess(self._db.keys.prefix.decode())
-        if identity.id == identity.original or not access.owns_store(identity.original):  # a writer can forge it
+        identity = self._identity
+        if identity.id == identity.original or not identity.has_original:
             return False
         return not is_in_scratch_directory(identity.directory)
 

@@ -164,11 +164,11 @@ class ClaimReader:
         return [claim for claim in self.read(root) if claim.covers(stored_ms, recorded_ms)]
 
     def _read_all(self, root: str) -> list[Claim]:
-        if not STORE_ID.fullmatch(original := self._identity.original):
+        if not self._identity.has_original:
             return []  # the store has written no file under an id
         with self._lock:
             if root not in self._claims:
-                self._claims[root] = ClaimDirectory(root, original, self._options).read()
+                self._claims[root] = ClaimDirectory(root, self._identity.original, self._options).read()
             return self._claims[root]
 
 

@@ -16,7 +16,7 @@ from replica.system.platforms import home
 from synod.metadata.model import AnyObject
 from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.file_paths import hash_path, prefix_tag
+from synod.metadata.storage.file_paths import STORE_ID, hash_path, prefix_tag
 
 
 class StoreIdentity:
@@ -33,6 +33,12 @@ class StoreIdentity:
     def copy_id(self) -> str:
         """What tells this store from its restored copies, once it is connected. No writer can change it."""
         return self._derive("")
+
+    @property
+    def has_original(self) -> bool:
+        """True if `original` is known, and may name a directory. A writer can record any, such as another team's."""
+        tag = prefix_tag(self._db.keys.prefix.decode())
+        return STORE_ID.fullmatch(self.original) is not None and self.original.startswith(tag)
 
     async def read(self) -> str:
         """Return the id, or an empty string if the store has not needed one yet. Takes no consensus round."""

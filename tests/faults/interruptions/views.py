@@ -173,8 +173,12 @@ def _records(lines):
 
 
 def _files_in(directory):
-    paths = (path for path in Path(directory).rglob("*") if path.is_file() and "/.synod-" not in str(path))
-    return sorted(f"{path.name}: {path.read_bytes()[:50]}" for path in paths)
+    paths = [path for path in Path(directory).rglob("*") if path.is_file() and "/.synod-" not in str(path)]
+    # A copy's claims are named after their times, and one that was interrupted is made again.
+    claims = {path.parent.name for path in paths if path.parent.name.endswith("-claims")}
+    return sorted(
+        [*claims, *(f"{path.name}: {path.read_bytes()[:50]}" for path in paths if path.parent.name not in claims)]
+    )
 
 
 def _accounts(store):

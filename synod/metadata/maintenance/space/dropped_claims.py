@@ -9,14 +9,13 @@ from synod.metadata.backend import Backend
 from synod.metadata.maintenance.space.collector import Policy
 from synod.metadata.maintenance.space.reports import Deletion
 from synod.metadata.storage.claims import ClaimDirectory
-from synod.metadata.storage.file_paths import STORE_ID
 
 
 async def drop_claims(backend: Backend, policy: Policy, roots: Collection[str], report: Deletion) -> None:
     """Remove the claims of `Policy.gone` from roots, if the caller is a maintainer."""
     identity = backend.files.identity
     await identity.read()
-    if report.dry_run or not STORE_ID.fullmatch(identity.original) or not await backend.db.pins.is_maintainer():
+    if report.dry_run or not identity.has_original or not await backend.db.pins.is_maintainer():
         return
     for root in roots:
         directory = ClaimDirectory(root, identity.original, policy.storage_options)
