@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import posixpath
-import secrets
 import threading
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -34,7 +33,8 @@ from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
-from synod.metadata.storage.pin_records import JOB_DIGITS, CopiedFiles, CopyRecord, decode_copy
+from synod.metadata.storage.identity import StoreIdentity
+from synod.metadata.storage.pin_records import JOB_DIGITS, CopiedFiles, CopyRecord, decode_copy, name_copy
 
 LOCK_TTL_S: Final = TTL_S
 """How long a dead copier delays its successor."""
@@ -114,7 +114,7 @@ class CopyJob:
         from synod.filestore.errors import ContentError
         from synod.metadata.assets.pinned_files import copy_version
 
-        name, cancelled = self._name + secrets.token_hex(JOB_DIGITS // 2), threading.Event()
+        name, cancelled = name_copy(self._name, await StoreIdentity(self._db).ensure()), threading.Event()
         # The record comes before the files, so that garbage collection leaves them.
         revision = (await self._replace(name, 0, CopyRecord("copying", now_ms()))).revision
         try:

@@ -17,6 +17,7 @@ replicas let them read, and only maintainers write.
 from __future__ import annotations
 
 import hashlib
+import secrets
 from typing import Any, Final, Literal, NamedTuple, Self, TypeAlias
 
 import msgspec
@@ -34,7 +35,7 @@ ONLY_MODELS: Final = "*"
 """The stored ``model`` of a rule with ``models_only``; no rule may name it."""
 
 JOB_DIGITS: Final = 16
-"""The length of a job's name. A copy's name adds as many random digits."""
+"""The length of a job's name. A copy's name adds as many digits; see `name_copy`."""
 
 PROMPT_SOURCES: Final = ("dummy-source", "prompt-template")
 """The placeholders that clients send for a prompt, which has no files."""
@@ -242,6 +243,23 @@ class PinKeys:
 
     def copy_name(self, key: bytes) -> str:
         return key.removeprefix(self.copies).decode()
+
+
+def name_copy(job: str, store: str) -> str:
+    """Return a new name for a job's copy: random digits, and then a hash that shows the id of the store.
+
+    All stores with one key prefix pin into one directory of a root, so a copy without a record may be another's.
+    """
+    return _with_store(job + secrets.token_hex(JOB_DIGITS // 4), store)
+
+
+def is_copy_of(name: str, store: str) -> bool:
+    """Return True if `name_copy` has made a name for a store. Releases up to 0.11.0 made random ones."""
+    return name == _with_store(name[: -JOB_DIGITS // 2], store)
+
+
+def _with_store(start: str, store: str) -> str:
+    return start + hashlib.sha256(f"{start} {store}".encode(errors="replace")).hexdigest()[: JOB_DIGITS // 2]
 
 
 def fingerprint(version: Artifact) -> str:

@@ -16,7 +16,7 @@ from synod.metadata.model import AnyObject, Artifact
 from synod.metadata.storage.claims import Claim
 from synod.metadata.storage.file_paths import pinned_copy, pinned_directory
 from synod.metadata.storage.file_storage import StoredDirectory, StoredFile
-from synod.metadata.storage.pin_records import decode_copy
+from synod.metadata.storage.pin_records import decode_copy, is_copy_of
 from synod.metadata.storage.transaction import TransactionBuilder
 
 
@@ -41,15 +41,14 @@ class PinnedCopyCollector:
                 copy, _, inner = name.partition("/")
                 copies.setdefault(copy, {})[inner] = file
             named = {pinned_copy(each.uri) async for each in artifacts if isinstance(each, Artifact)}
+            copies = await self._select_own(copies)
             claims = await self._shared.read_claims() if copies else []
-            recorded = await self._read_names() if claims else set()
             needed, waiting = await self._delete_records(named)
             for copy in copies.keys() & waiting:
                 self._leave("grace", copies[copy])
             for copy in copies.keys() - needed - waiting:
-                # All stores with one key prefix pin into this directory, so a copy without a record may be another's.
                 stored_ms = max(file.time_ms for file in copies[copy].values())
-                if covering := [claim for claim in claims if copy not in recorded or claim.covers(stored_ms)]:
+                if covering := [claim for claim in claims if claim.covers(stored_ms)]:
                     self._leave_claimed(covering, copies[copy])
                     continue
                 if not report.dry_run:
@@ -60,9 +59,18 @@ class PinnedCopyCollector:
         except (ContentError, OSError) as error:
             report.errors.append(f"{root}{path}: {error}")
 
-    async def _read_names(self) -> set[str]:
-        keys = self._pins.keys
-        return {keys.copy_name(item.key) for item in await self._db.read_prefix(keys.copies, await self._db.revision())}
+    async def _select_own(self, copies: dict[str, dict[str, StoredFile]]) -> dict[str, dict[str, StoredFile]]:
+        """Return the copies that have a record in this store, or whose names show it or one that it has adopted."""
+        if not copies:
+            return copies
+        keys, stores = self._pins.keys, (await self._identity.read(), *(self._policy.adopt or ()))
+        records = await self._db.read_prefix(keys.copies, await self._db.revision())
+        recorded = {keys.copy_name(item.key) for item in records}
+        return {
+            name: files
+            for name, files in copies.items()
+            if name in recorded or any(is_copy_of(name, store) for store in stores)
+        }
 
     def _leave(self, reason: Reason, files: Mapping[str, StoredFile]) -> None:
         self._report.files_left.setdefault(reason, Size()).add(file.size for file in files.values())

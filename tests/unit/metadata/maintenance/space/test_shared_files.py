@@ -182,6 +182,33 @@ async def test_pinned_copies_stay_for_both_stores(stores, run, root):
     assert {b"weights", b"original", b"copy"} <= set(contents(pinned))
 
 
+async def test_an_unrelated_store_in_the_same_root_leaves_the_pinned_copies(stores, root):
+    for name in ("one", "other"):
+        async with stores.open(name) as md:
+            await md.protect("production")
+            async with md.execution("synod.run") as training:
+                await md.alias("net@production", await log_model(training, name.encode()))
+            await md.gc(grace_s=0, unregistered=True, legacy=True)
+    (pinned,) = root.glob("stores/protected-*")
+    assert sorted(contents(pinned)) == [b"one", b"other"]
+
+
+async def test_a_pinned_copy_that_an_interrupted_collection_has_left_is_removed(stores, run, root, monkeypatch):
+    def fail(*_):
+        raise OSError("interrupted")
+
+    async with stores.open("original") as md:
+        await md.protect("production")
+        await md.alias("net@production", run.model)
+        await md.unprotect("production")
+        with monkeypatch.context() as patch:
+            patch.setattr(StoredDirectory, "remove", fail)
+            assert (await md.gc(grace_s=0)).errors
+        assert list(root.glob("stores/protected-*/*"))
+        await md.gc(grace_s=0)
+    assert not list(root.glob("stores/protected-*/*"))
+
+
 @pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
 async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, writer, reader):
     async with stores.serve("original") as http:
