@@ -183,7 +183,8 @@ class Upload:
                 self._follows_sibling = dirname(last.path) == dirname(path)
                 own_keys = [self._backend.keys.registration(file), record_key]
                 if root.is_local:
-                    self._new_file_reads = [*own_keys, self._backend.keys.condemnation(file.group)], known
+                    removals = self._backend.keys.condemnation(file.group), self._backend.keys.retirement(file)
+                    self._new_file_reads = [*own_keys, *removals], known
                 known = known.assuming_absent(own_keys)
         self._known_revision = known.revision if known else 0
         self._lock = FileLock(self._backend, self._choose, prefetch, known)

@@ -160,7 +160,15 @@ class ContentStore:
             with explain_errors, self._progress_bar(f"uploading {name}") as progress:
                 store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
                 location, found, manifest = await asyncio.to_thread(
-                    store_data, data, name, uri=uri, key=columns, unique=unique, check=check, last=last
+                    store_data,
+                    data,
+                    name,
+                    uri=uri,
+                    key=columns,
+                    unique=unique,
+                    check=check,
+                    last=last,
+                    is_private=managed,
                 )
             has_key = key is not None or bool(columns)
             await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=has_key)

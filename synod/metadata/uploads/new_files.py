@@ -93,7 +93,8 @@ class NewFileUpload:
         key, condemnation = backend.keys.registration(path), backend.keys.condemnation(path.group)
         if await txn.get(key) or await txn.peek(condemnation) or await read_upload(backend, txn, run, uri):
             raise _LockNeeded
-        if await find_references(backend, txn, path):
+        # Unlike `FileRegistry.is_retired`, this needs the answer before the commit.
+        if await txn.get(backend.keys.retirement(path)) or await find_references(backend, txn, path):
             raise _LockNeeded
         registration = await register_upload(backend, txn, uri, is_known=True)
         # A collector that comes and goes before the commit may remove the file, of which it has no record.

@@ -70,6 +70,7 @@ def write(
     progress: Progress | None = None,
     check: Check | None = None,
     last: LastVersion | None = None,
+    is_private: bool = False,
 ) -> tuple[str, str, Manifest]:
     """Store data, and return its URI, digest and manifest. Each of the manifest's warnings is a `DataWarning`.
 
@@ -85,6 +86,8 @@ def write(
         progress: called with the bytes copied and the total.
         check: called before any file is copied; by default `require_all_rows`.
         last: the version whose unchanged files are reused, or to which the data are added.
+        is_private: ``uri`` is a directory of this version alone, so a file keeps its name there. MLflow's clients
+            download it under that name.
 
     Raises:
         NoData: there is nothing at the path.
@@ -104,7 +107,7 @@ def write(
         last=last,
     )
     if isinstance(data, str | os.PathLike):
-        uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
+        uri, digest, manifest = publisher.publish_path(os.fspath(data), uri, keeps_name=is_private)
     else:
         uri, digest, manifest = publisher.publish_frame(data, uri or default_location())
     for message in manifest.warnings:
@@ -147,7 +150,7 @@ class Publisher:
                 uri, digest, manifest = self.publish_path(str(path), uri)
         return uri, digest, replace(manifest, files=(replace(manifest.files[0], name=file_name(uri)),))
 
-    def publish_path(self, path: str, uri: str) -> tuple[str, str, Manifest]:
+    def publish_path(self, path: str, uri: str, *, keeps_name: bool = False) -> tuple[str, str, Manifest]:
         """Describe a file or directory, and copy it if ``uri`` names another location."""
         directory = self._is_source_directory(path)
         source_uri = absolute_uri(path, directory=directory)
@@ -163,8 +166,9 @@ class Publisher:
         is_in_directory = contents.is_directory or _is_directory(uri)
         target = Source(Source(uri, self._storage).absolute_uri(directory=is_in_directory), self._storage)
         if is_in_directory and not contents.is_directory:
-            suffix = Path(file_name(path)).suffix
-            target = target.child(file_name(path) if is_web(uri) else unique_name(self._name, digest) + suffix)
+            name = given[0].name
+            is_kept = keeps_name or is_web(uri)
+            target = target.child(name if is_kept else unique_name(self._name, digest) + Path(name).suffix)
         contents.store(target, ProgressMeter(self._progress, sum(file.size for file in manifest.files)))
         return target.uri if contents.is_directory else target.absolute_uri(), digest, manifest
 

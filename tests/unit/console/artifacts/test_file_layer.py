@@ -283,6 +283,14 @@ async def test_a_data_set_is_not_overwritten(site, tmp_path, monkeypatch):
             await site.file(method, "/" + draft.uri.removeprefix(site.root.as_uri() + "/"), b"changed")
 
 
+async def test_a_published_file_is_downloaded_under_its_own_name(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", str(site.root))
+    (path := tmp_path / "my weights%20.tar.gz").write_bytes(b"weights")
+    version = await site.md.publish(await site.md.draft("model", "net", data=path))
+    assert local_path(version.uri).name == path.name
+    assert await site.native("net@1") == b"weights"
+
+
 @kinds("mixed", "uploaded", "logged")
 async def test_a_store_can_protect_its_versions(site, kind):
     run = await run_with_model(site, kind)
