@@ -40,6 +40,9 @@ FOLLOW_EVERY_S = 1.0
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
 @click.option("--assume-dead", is_flag=True, help="The DIRECTORIES' jobs on other hosts have ended: finish their runs.")
 @click.option("--independent", is_flag=True, help="Ranks whose rank 0 never came start or resume their runs.")
+@click.option(
+    "--attempt", type=click.IntRange(min=1), metavar="NUMBER", help="State which attempt of its run one spool is."
+)
 @connection_options
 def sync(
     *,
@@ -48,6 +51,7 @@ def sync(
     discard: bool,
     assume_dead: bool,
     independent: bool,
+    attempt: int | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -66,8 +70,10 @@ def sync(
     if assume_dead and not directories:
         raise click.UsageError("--assume-dead takes the directories of the runs that are dead; --list prints them")
     if discard or only_list:
-        reject_options("cannot be used with --list or --discard, which upload nothing", "independent")
+        reject_options("cannot be used with --list or --discard, which upload nothing", "independent", "attempt")
     runs = spooled_runs(directories, assume_dead=assume_dead)
+    if attempt and not (directories and len(runs) == 1):
+        raise click.UsageError("--attempt takes the directory of one run in a spool; --list prints them")
     named = click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT
     if discard:
         for run in runs:
@@ -85,7 +91,8 @@ def sync(
                     url = LOCAL_URL  # recorded offline on another machine
                 targets.setdefault((url, "" if named else run.header.cluster, run.header.prefix), []).append(run)
         for (url, cluster, prefix), some in targets.items():
-            _upload(some, prefix, connection | {"endpoints": url, "cluster": cluster}, independent=independent)
+            target = connection | {"endpoints": url, "cluster": cluster}
+            _upload(some, prefix, target, independent=independent, attempt=attempt or 0)
     if not only_list:
         clean_spools(directories, assume_dead=assume_dead)
     _report(runs, as_json=as_json)
@@ -94,7 +101,9 @@ def sync(
         sys.exit(NOT_DONE)
 
 
-def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
+def _upload(
+    runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool, attempt: int
+) -> None:
     from replica.client import SynodError
     from synod.metadata import AsyncMetadata
     from synod.metadata.tracking.upload.recovery import upload_run
@@ -104,7 +113,7 @@ def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any],
             assert run.header is not None
             backend = AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend
             backend.db.uploads_spool = True
-            await upload_run(backend, run, independent=independent)
+            await upload_run(backend, run, independent=independent, attempt_number=attempt)
 
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:

@@ -29,6 +29,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
 from synod.metadata.model.arguments import as_text, path_to_text, run_id_of
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue, RunLost
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.tags import GivenTags
@@ -199,6 +200,7 @@ def start_run(
             reopen=bool(reopen),
             has_params=bool(run_params),
             names_default=experiment == DEFAULT_EXPERIMENT,
+            clock=read_clock(),
         )
     elif launch.rank or launch.distributed:
         run_tags[RANK_TAG] = str(launch.rank)

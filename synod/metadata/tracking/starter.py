@@ -18,6 +18,7 @@ from replica.client.errors import LeaseUnknown, SynodError
 from synod.metadata.backend import Backend
 from synod.metadata.model import Execution, now_ms
 from synod.metadata.model.arguments import is_name_or_number
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.runs.attempts.creation import create_run, prepare_run
 from synod.metadata.runs.attempts.records import NO_FENCE
@@ -33,7 +34,7 @@ from synod.metadata.tracking.processes.ranks import is_worker, wait_to_join
 from synod.metadata.tracking.processes.worker import Participant, RunHandle
 from synod.metadata.tracking.recorder import RunConfig
 from synod.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S
-from synod.metadata.tracking.upload.handover import find_live_spool, recover_attempts
+from synod.metadata.tracking.upload.handover import find_live_spool, find_predecessors, recover_attempts
 
 
 class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,6 +152,9 @@ class RunStarter:
 
     async def _own(self, header: Header) -> Owner:
         spec, heartbeat = self._spec, self._heartbeat
+        if spec.deferrable and header.attempt is not None:
+            predecessors = find_predecessors(header, self._begin.fork)
+            header = replace(header, attempt=replace(header.attempt, predecessors=predecessors))
         if spec.deferrable:
             header = replace(header, begin=replace(self._begin, time_ms=now_ms()))
         else:
@@ -211,13 +215,20 @@ class RunStarter:
             await recover_attempts(backend, replace(header, id=self._resumed), spec.config.storage_options)
             lease = await prepare_run(backend, self._heartbeat.grant)
             resume = Attempt(
-                run=self._resumed, launch=Launch(name=header.key), time_ms=now_ms(), step=spec.step, reopen=spec.reopen
+                run=self._resumed,
+                launch=Launch(name=header.key),
+                time_ms=now_ms(),
+                step=spec.step,
+                reopen=spec.reopen,
+                clock=read_clock(),
             )
             starter = AttemptStarter(backend, replace(header, attempt=resume), lease, connected=True)
             (run, fence, contexts), started = await starter.resume(self._resumed)
             self._begin, self._first_step = describe_run(run, contexts), started.first_step or 0
             self._predecessor = starter.predecessor
-            header = replace(header, resume=replace(resume, first_step=started.first_step), resume_turn=fence)
+            assert starter.predecessor is not None
+            resume = replace(resume, first_step=started.first_step, predecessors={starter.predecessor.key: False})
+            header = replace(header, resume=resume, resume_turn=fence)
         self._execution = run
         return bind_run(backend, replace(header, begin=self._begin), run, turn=fence)
 

@@ -87,6 +87,8 @@ def export_attempts(history: RunHistory) -> list[AttemptRecord]:
             hides=attempt.hides,
             diverged_from=attempt.diverged_from,
             gap=attempt.gap,
+            clock=attempt.clock,
+            predecessors=attempt.predecessors,
             outcome=attempt.outcome,
             params=escape_floats(history.params(attempt.id)),
             hidden_media=sorted(file.name or "" for file in media[attempt.id]),
@@ -151,6 +153,8 @@ def to_stored(record: AttemptRecord) -> StoredAttempt:
         imported=True,
         diverged_from=record.diverged_from,
         gap=record.gap,
+        clock=record.clock,
+        predecessors=record.predecessors,
     )
 
 

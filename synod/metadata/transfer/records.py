@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from synod.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
+from synod.metadata.model.clocks import ClockReading
 from synod.metadata.runs.attempts.records import Outcome
 
 FORMAT: Final = "synod-metadata"
@@ -92,6 +93,8 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """Their names, also of those that `gc` has freed."""
     hidden_files: list[HiddenFile] = []
     gap: int | None = None
+    clock: ClockReading | None = None
+    predecessors: dict[str, bool] = {}
 
 
 class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="object"):

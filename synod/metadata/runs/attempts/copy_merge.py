@@ -26,7 +26,6 @@ from synod.metadata.runs.attempts.records import (
     cut_steps,
     have_diverged,
     in_order,
-    place,
 )
 
 
@@ -100,7 +99,9 @@ class AttemptMerge:
             if position < len(combined):  # leave a time for each of the other new ones
                 others = len(self.new) - self.new.index(attempt)
                 added = replace(added, time_ms=min(added.time_ms, combined[position].time_ms - others))
-            combined.insert(position, place(added, combined, position))
+            if position and added.order <= combined[position - 1].order:
+                added = replace(added, time_ms=combined[position - 1].time_ms + 1)
+            combined.insert(position, added)
             position += 1
         return in_order(combined)
 

@@ -7,7 +7,8 @@ A fork reads its beginning from its source, and gets a copy only when that is de
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -108,6 +109,24 @@ async def read_forks(backend: Backend, sources: Iterable[Execution], revision: i
     # The tag may be left from a deleted run whose key, and so whose id in MLflow's API, one of these has now.
     linked = await read_sources(backend, sorted(entry_owner(item.key) for own in entries for item in own), revision)
     return {fork: source for fork, source in linked.items() if source in by_id}
+
+
+async def relink_forks(backend: Backend, sources: Collection[str], spool: str, run: int) -> None:
+    """Link the forks of ``sources`` that wait for a spool to the run that it has gone to instead. Idempotent.
+
+    Say that job 3 starts from a checkpoint of job 2, which was to continue the run of job 1. If job 3 is synced first,
+    it is linked to that run. If job 2 then has to fork too, the beginning of job 3 is in that fork.
+    """
+    revision = await backend.db.revision()
+    typedef = await backend.types.find_type("execution", RUN_TYPE, revision)
+    assert typedef is not None
+    prefixes = [backend.keys.tagged_with(typedef.number, SOURCE_TAG, source) for source in sources]
+    forks = {entry_owner(item.key) for own in await backend.db.fetch_prefixes(prefixes, revision) for item in own}
+    for fork, tags in (await backend.tags.tags_at(sorted(forks - {run}), revision)).items():
+        link = await read_link(backend, tags, revision)
+        if link is not None and link.attempt == spool and (source := await _find_source(backend, run, revision)):
+            with suppress(NotFound):  # the fork has just been deleted
+                await backend.tags.tag(fork, link_tags(source, link.step, spool))
 
 
 async def has_new_forks(backend: Backend, txn: TransactionBuilder, source: Execution, revision: int) -> bool:

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from synod.metadata.assets.ordering import Stamp
 from synod.metadata.backend import Backend
+from synod.metadata.model.clocks import ClockReading
 from synod.metadata.runs.lifecycle.records import Launch
 
 NO_FENCE: Final = 0
@@ -64,6 +64,9 @@ class StoredAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """The ids of the attempts that ran in another copy of the run, which had no knowledge of this one."""
     gap: int | None = None
     """How far `step` lay beyond the next step of the curves; 0 within them. None if that was far, or is unknown."""
+    clock: ClockReading | None = None
+    predecessors: dict[str, bool] = {}
+    """As in `Attempt`. With them, `order` places the attempts that arrive later."""
 
     @property
     def id(self) -> str:
@@ -113,37 +116,6 @@ def restarts_since(launch: Launch, other: Launch) -> int:
     """Return how many restarts ``launch`` is ahead of ``other``: negative if behind, 0 if unrelated."""
     differences = (count - other.restarts.get(launcher, count) for launcher, count in launch.restarts.items())
     return next(filter(None, differences), 0)
-
-
-def find_position(new: StoredAttempt, attempts: Sequence[StoredAttempt], *, connected: bool) -> int:
-    """Return how many of a run's attempts precede a new one.
-
-    A launcher's restart counts decide. Without them, an attempt that has been ``connected`` since its start is the
-    newest, whatever any clock says.
-    """
-    for position in range(len(attempts), 0, -1):
-        other = attempts[position - 1]
-        restarts = restarts_since(new.launch, other.launch)
-        if restarts > 0 or (restarts == 0 and (connected or new.order > other.order)):
-            return position
-    return 0
-
-
-def place(new: StoredAttempt, attempts: Sequence[StoredAttempt], position: int) -> StoredAttempt:
-    """Return an attempt with a time that sorts it at a position, and leaves one for each restart yet to arrive.
-
-    Only times order attempts, and a stored one never changes. So a new attempt's time is moved past a neighbour whose
-    clock disagrees: by 1 ms, or by 3 ms if the launcher counts three restarts between them.
-    """
-    if position < len(attempts):
-        following = attempts[position]
-        gap_ms = max(restarts_since(following.launch, new.launch), int(new.order >= following.order))
-        new = replace(new, time_ms=min(new.time_ms, following.time_ms - gap_ms))
-    if position > 0:
-        preceding = attempts[position - 1]
-        gap_ms = max(restarts_since(new.launch, preceding.launch), int(new.order <= preceding.order))
-        new = replace(new, time_ms=max(new.time_ms, preceding.time_ms + gap_ms))
-    return new
 
 
 def have_diverged(first: StoredAttempt, second: StoredAttempt) -> bool:

@@ -15,7 +15,7 @@ from synod.metadata.model import Point
 from synod.metadata.runs.attempts.beginnings import add_points, write_beginning
 from synod.metadata.runs.attempts.forks import read_link
 from synod.metadata.runs.attempts.history import RunHistory, sort_entries
-from synod.metadata.runs.attempts.records import cut_steps
+from synod.metadata.runs.attempts.records import CREATOR, cut_steps
 
 
 class PointSelection(NamedTuple):
@@ -65,7 +65,10 @@ async def select_shared(backend: Backend, fork: int, revision: int) -> AsyncIter
             return
         identity, end_step = link.source.id, min(end_step, link.step)
         visited.add(identity)
-        yield _select_beginning(await RunHistory.read(backend, identity, revision), link.attempt, end_step)
+        history = await RunHistory.read(backend, identity, revision)
+        if _is_on_the_way(history, link.attempt):
+            return
+        yield _select_beginning(history, link.attempt, end_step)
 
 
 async def read_shared(
@@ -90,6 +93,16 @@ async def copy_beginning(backend: Backend, fork: int, source: int, revision: int
     for name, points in (await read_shared(backend, fork, None, revision)).items():
         add_points(beginning, name, points)
     await write_beginning(backend, fork, beginning, source=source)
+
+
+def _is_on_the_way(source: RunHistory, attempt: str) -> bool:
+    """Return True if the attempt that a fork continues has not arrived, so that no point is known to precede the fork.
+
+    An import may have a run without the keys of its attempts.
+    """
+    known = {name for each in source.attempts for name in (each.id, each.key)}
+    has_keys = not any(each.imported or each.key == CREATOR for each in source.attempts)
+    return has_keys and attempt not in {"", *known}
 
 
 def _select_copy(fork: RunHistory, end_step: int) -> PointSelection:

@@ -37,26 +37,26 @@ from synod.metadata.objects import staging
 from synod.metadata.objects.params import read_params
 from synod.metadata.runs.attempts.creation import create_run, record_spool
 from synod.metadata.runs.attempts.cut_off import measure_gap
+from synod.metadata.runs.attempts.forks import relink_forks
 from synod.metadata.runs.attempts.history import encode_params
 from synod.metadata.runs.attempts.key_lookup import Target, external_id_for, find_run, find_target
 from synod.metadata.runs.attempts.liveness import LeaseWatch
-from synod.metadata.runs.attempts.offline_branches import describe_branch, may_be_branch
+from synod.metadata.runs.attempts.offline_branches import MAY_HAVE_GONE_ON, describe_branch, may_be_branch
+from synod.metadata.runs.attempts.order import AttemptUnknown, find_position, place
 from synod.metadata.runs.attempts.records import (
     NO_FENCE,
     SUPERSEDED,
     Outcome,
     StoredAttempt,
     decode_attempt,
-    find_position,
     in_order,
     last_owner,
-    place,
     read_attempts,
     with_creator,
 )
 from synod.metadata.runs.attempts.resume import GUEST_ADVICE, ResumedRun, next_step, resume_run
 from synod.metadata.runs.lifecycle.experiments import confirm_default
-from synod.metadata.runs.lifecycle.records import KEY_TAG, Begin, Fork, Header
+from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Begin, Fork, Header
 from synod.metadata.runs.lifecycle.states import read_run, require_fence
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.transaction import TransactionBuilder
@@ -72,6 +72,7 @@ class Predecessor(NamedTuple):
     number: int
     name: str | None
     params: dict[str, Any]
+    key: str
 
 
 class ImportedAttempt(RunLost):
@@ -118,6 +119,12 @@ def bind_header(backend: Backend, header: Header, run: AnyObject, stored: Stored
     return bind_run(backend, header, run, turn=SUPERSEDED if stored.fence is None else stored.fence, attempt=attempt)
 
 
+def note_predecessor(attempt: Attempt, stored: StoredAttempt, attempts: Sequence[StoredAttempt]) -> Attempt:
+    """Return an attempt that knows the one before it, and so finds its place again in a store that was restored."""
+    previous = [each.key for each in attempts if each.order < stored.order][-1:]
+    return replace(attempt, predecessors=dict.fromkeys(previous, False) | attempt.predecessors)
+
+
 def place_late_outputs(
     own: StoredAttempt, later: Sequence[StoredAttempt], outputs: Sequence[Artifact]
 ) -> tuple[int, list[Artifact]]:
@@ -147,6 +154,7 @@ class AttemptStarter:
         progress: called after each response of the store.
         connected: the process has had the store since its start, so no clock decides about its place.
         grant: replaces ``lease``, which may expire during a wait for another process.
+        stated: the number that the user has given the attempt, or 0.
     """
 
     def __init__(
@@ -158,6 +166,7 @@ class AttemptStarter:
         *,
         connected: bool = False,
         grant: Callable[[], Awaitable[int]] | None = None,
+        stated: int = 0,
     ) -> None:
         assert header.attempt is not None
         self._backend, self._header, self._attempt = backend, header, header.attempt
@@ -171,8 +180,10 @@ class AttemptStarter:
             step=self._attempt.step,
             floating=self._is_replay and self._attempt.step is None,
             replayed=self._is_replay,
+            clock=self._attempt.clock,
+            predecessors=self._attempt.predecessors,
         )
-        self._grant = grant
+        self._grant, self._stated = grant, stated
         self._fallback: Fork | None = None
         """The fork to start if the run cannot be resumed."""
         if header.begin is not None and header.begin.fork is not None and header.begin.fork.fallback_key:
@@ -190,7 +201,9 @@ class AttemptStarter:
         Raises:
             WrongState: the run is complete, and is not to be reopened.
             NotFound: there is no run with that id.
+            AttemptUnknown: nothing says where among the run's attempts this one belongs.
         """
+        fallback, requested = self._fallback, self._attempt.run
         while True:
             # A header that has an id is being moved to a restored store, and names its run exactly.
             run, revision, external_id, warning = (
@@ -216,7 +229,10 @@ class AttemptStarter:
                     continue
                 stored = await self._continue(run.id, attempts)
                 header = bind_header(self._backend, self._header, run, stored)
+                header = replace(header, attempt=header.attempt and note_predecessor(header.attempt, stored, attempts))
                 break
+        if fallback is not None and self._fallback is None and not self._connected:
+            await relink_forks(self._backend, {str(requested), str(fallback.source)}, header.key, header.id)
         if warning:
             _logger.warning(warning)
         return header
@@ -252,15 +268,25 @@ class AttemptStarter:
         complete. A spool that comes late is measured against the attempt before its own place, not against the run's
         state now.
         """
-        position = find_position(self._record, attempts, connected=self._connected)
         if any(attempt.key == self._record.key for attempt in attempts):
             return ""
+        try:
+            position = await self._find_position(identity, attempts)
+        except AttemptUnknown:
+            if may_be_branch(fork) and not self._stated:
+                return MAY_HAVE_GONE_ON
+            raise
         obstacle = (
             await self._find_state_obstacle(fork, identity, attempts, position) if position or not attempts else ""
         )
-        if not obstacle and self._is_replay and may_be_branch(fork):
+        if not obstacle and not self._connected and may_be_branch(fork):
             return await describe_branch(self._backend, fork, identity, self._record, attempts, position=position)
         return obstacle
+
+    async def _find_position(self, identity: int, attempts: list[StoredAttempt]) -> int:
+        return await find_position(
+            self._backend, identity, self._record, attempts, connected=self._connected, stated=self._stated
+        )
 
     async def _find_state_obstacle(
         self, fork: Fork, identity: int, attempts: list[StoredAttempt], position: int
@@ -304,7 +330,7 @@ class AttemptStarter:
         if own is not None:
             is_unstarted = (own.fence is None or own.imported) and own is attempts[-1]
             return (await self.resume(identity, attempts))[1] if is_unstarted else own
-        position = find_position(self._record, attempts, connected=self._connected)
+        position = await self._find_position(identity, attempts)
         if position == len(attempts):
             return (await self.resume(identity, attempts))[1]
         first_step = self._attempt.step if self._attempt.first_step is None else self._attempt.first_step
@@ -376,7 +402,9 @@ class AttemptStarter:
         gap = measure_gap(step, last_steps.values()) if step else None
         started, previous = replace(own, fence=resumed.turn, first_step=first_step, gap=gap), last_owner(earlier)
         await self._publish(resumed, started, encode_params(previous.id, params[identity]))
-        self.predecessor = Predecessor(earlier.index(previous) + 1, resumed.execution.name, params[identity])
+        self.predecessor = Predecessor(
+            earlier.index(previous) + 1, resumed.execution.name, params[identity], earlier[-1].key
+        )
         self.leased = True
         return resumed, started
 

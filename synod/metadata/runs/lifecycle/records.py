@@ -6,6 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
+from synod.metadata.model.clocks import ClockReading
+
 FORMAT: Final = 1
 ATTEMPT_FORMAT: Final = 2
 """The format of a log with an `Attempt`, which a reader of format 1 would upload without resuming the run."""
@@ -126,6 +128,10 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """It starts with parameters of its own."""
     names_default: bool = False
     """The caller has named the experiment ``default``. `Begin.contexts` holds that one also if it has named none."""
+    clock: ClockReading | None = None
+    """When it started."""
+    predecessors: dict[str, bool] = {}
+    """The keys of the spools of attempts that are known to have started before it; True for those that had ended."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

@@ -54,11 +54,11 @@ async def is_alone(backend: Backend, header: Header) -> bool:
     return True
 
 
-async def replay_attempt(backend: Backend, header: Header) -> None:
+async def replay_attempt(backend: Backend, header: Header, stated: int) -> None:
     """Do what rank 0 would have done: start the attempt, and write its parameters, tags and result. Idempotent."""
     attempt = header.attempt
     assert attempt is not None
-    started = await AttemptStarter(backend, header, await prepare_run(backend, None)).start()
+    started = await AttemptStarter(backend, header, await prepare_run(backend, None), stated=stated).start()
     with suppress(RunLost):  # a later attempt has resumed the run
         for batch in batches(attempt.params):
 

@@ -46,6 +46,8 @@ class Destination:
     backfill: Backfill | None = None
     """Set if a later attempt has resumed the run, which this upload must then leave as it is."""
     changes: ChangeWarning | None = None
+    attempt_number: int = 0
+    """The attempt that the spool is or belongs to, if the user has stated it."""
 
     @property
     def attempt(self) -> tuple[str, float]:

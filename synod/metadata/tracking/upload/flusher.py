@@ -13,6 +13,7 @@ from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import Artifact, Execution
 from synod.metadata.model.errors import AttemptNotStarted, NotFound, RunLost
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.tracking.artifacts.file_queue import FileWork
 from synod.metadata.tracking.artifacts.files import UploadFailed
@@ -166,7 +167,7 @@ class Flusher:
                 return await work()
             except RunLost:
                 raise
-            except (Closed, LocalStoreRefused):
+            except (Closed, LocalStoreRefused, AttemptUnknown):
                 return None
             except (SynodError, OSError):
                 if not persisted and now() - began > UPLOAD_EVERY_S:

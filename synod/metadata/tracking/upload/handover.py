@@ -11,7 +11,7 @@ from replica.client.errors import Indefinite, Unavailable
 from replica.ownership.process import Liveness
 from synod.metadata.backend import Backend
 from synod.metadata.runs.attempts.key_lookup import find_target
-from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.records import Fork, Header
 from synod.metadata.tracking.processes.independent import resumes_by_id
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import logger
@@ -20,6 +20,9 @@ from synod.metadata.tracking.upload.recovery import SpooledRun, spooled_runs, up
 
 STARTING_MS: Final = 60_000
 """How long a process on another host, whose attempt has not reached the store, is presumed to be alive."""
+
+PREDECESSORS_MAX: Final = 64
+"""How many of the spools that an attempt finds are recorded with it."""
 
 
 async def recover_attempts(
@@ -86,6 +89,17 @@ async def upload_own_attempts(backend: Backend, own: Header, storage_options: Ma
     if identity:
         logger.warning("no rank 0 came, so the spool was uploaded to run %s. Pass rank=0 to log it live", identity)
     return identity
+
+
+def find_predecessors(own: Header, fork: Fork | None) -> dict[str, bool]:
+    """Return `Attempt.predecessors` for a process that has no spool yet: every spool that it finds is older."""
+    found = [
+        (header.key, spooled.status == "waiting")
+        for spooled, header in _spools(own)
+        if header.attempt is not None and header.attempt.run == own.ref and not header.attempt.launch.rank
+    ]
+    checkpoint = {fork.spool: False} if fork is not None and fork.spool else {}
+    return checkpoint | dict(found[-PREDECESSORS_MAX:])
 
 
 def find_live_spool(own: Header) -> tuple[Header, Path] | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext, suppress
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Any, Literal
 
@@ -14,7 +15,9 @@ from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.ownership.process import Liveness
 from synod.metadata.backend import Backend
 from synod.metadata.model import FAILED, LEASE_ENDED, Execution
+from synod.metadata.model.clocks import ClockReading, name_clock
 from synod.metadata.model.errors import AttemptNotStarted, RunLost, WrongLayout
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.lifecycle.records import Attempt, End, Header
 from synod.metadata.runs.lifecycle.states import end_run
 from synod.metadata.storage.codec import decode_object
@@ -90,11 +93,12 @@ def clean_spools(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> No
 
 def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
     """Sort runs for upload, and mark the attempts that are superseded."""
-    owners: dict[int | str, list[Attempt]] = {}
+    owners: dict[int | str, dict[str, Attempt]] = {}
     for run in found:
         if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
-            owners.setdefault(attempt.run, []).append(attempt)
-    ordered = sorted(found, key=lambda run: _upload_order(run, owners))
+            owners.setdefault(attempt.run, {})[run.header.key] = attempt
+    starts_ms = {key: time_ms for attempts in owners.values() for key, time_ms in _correct_starts(attempts).items()}
+    ordered = sorted(found, key=lambda run: _upload_order(run, owners, starts_ms))
     resumed: set[int | str] = set()
     for run in reversed(ordered):
         if run.header is not None and (attempt := run.header.attempt) is not None:
@@ -127,7 +131,7 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
             run.problems.append(f"{log.path / HEADER_FILE} cannot be read: {getattr(error, 'reason', error)}")
             continue
         if run.header is None or header.id:
-            run.header, run.id = header, header.id
+            run.header, run.id = _with_clock(header, log), header.id
         waits_to_join = header.attempt is not None and not header.id
         liveness = run.liveness(log)
         if (log.kind == "owner" or waits_to_join) and liveness is Liveness.ALIVE:
@@ -141,13 +145,39 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
     return run
 
 
-def _upload_order(run: SpooledRun, owners: Mapping[int | str, list[Attempt]]) -> tuple[int, int]:
-    """Sort by start time, with each rank right after the rank 0 of its launch."""
-    attempt = None if run.header is None else run.header.attempt
-    if attempt is None:
+def _with_clock(header: Header, log: Log) -> Header:
+    """Return a header whose attempt has a clock reading. Up to 0.11.0, only the writer's record names the clock."""
+    attempt = header.attempt
+    if attempt is None or attempt.clock is not None or (writer := recorded_writer(log.path)) is None or not writer.pid:
+        return header
+    clock = ClockReading(name_clock(writer.kernel, writer.host), attempt.time_ms)
+    return msgspec.structs.replace(header, attempt=msgspec.structs.replace(attempt, clock=clock))
+
+
+def _correct_starts(attempts: Mapping[str, Attempt]) -> dict[str, int]:
+    """Return the start of each spool of a run, moved past those of its predecessors."""
+    starts_ms = {key: attempt.time_ms for key, attempt in attempts.items()}
+    graph = {key: attempt.predecessors.keys() & attempts.keys() for key, attempt in attempts.items()}
+    with suppress(CycleError):  # only in headers that were edited
+        for key in TopologicalSorter(graph).static_order():
+            starts_ms[key] = max([starts_ms[key], *(starts_ms[each] + 1 for each in graph[key])])
+    return starts_ms
+
+
+def _upload_order(
+    run: SpooledRun, owners: Mapping[int | str, Mapping[str, Attempt]], starts_ms: Mapping[str, int]
+) -> tuple[int, int]:
+    """Sort by start time, with each rank right after the rank 0 of its launch. No attempt's place depends on this."""
+    if run.header is None or (attempt := run.header.attempt) is None:
         return _started_ms(run), 0
-    starts = [each.time_ms for each in owners.get(attempt.run, ()) if same_launch(attempt.launch, each.launch)]
-    return min(starts or [attempt.time_ms], key=lambda time_ms: abs(time_ms - attempt.time_ms)), attempt.launch.rank
+    if not attempt.launch.rank:
+        return starts_ms[run.header.key], 0
+    distances = [
+        (abs(each.time_ms - attempt.time_ms), starts_ms[key])
+        for key, each in owners.get(attempt.run, {}).items()
+        if same_launch(attempt.launch, each.launch)
+    ]
+    return min(distances, default=(0, attempt.time_ms))[1], attempt.launch.rank
 
 
 def _started_ms(run: SpooledRun) -> int:
@@ -162,10 +192,12 @@ async def upload_run(
     storage_options: Mapping[str, Any] | None = None,
     on_transfer: Callable[[], None] = lambda: None,
     independent: bool = False,
+    attempt_number: int = 0,
 ) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
 
     With ``independent``, a rank that `is_alone` starts its own attempt, as one that `resumes_by_id` always does.
+    ``attempt_number`` states which attempt of its run the spool is, or as a rank belongs to.
 
     Raises:
         Unavailable, Indefinite: the store does not answer.
@@ -180,6 +212,7 @@ async def upload_run(
         replay=True,
         on_transfer=on_transfer,
     )
+    uploader.run.attempt_number = attempt_number
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status, alone = "failed", False
     try:
@@ -194,11 +227,17 @@ async def upload_run(
         async with nullcontext() if attempt is None else sync_lock(backend.db, attempt.run, on_transfer):
             alone = on_success == "uploaded" and await is_alone(backend, run.header)
             if alone and (independent or resumes_by_id(run.header)):
-                await replay_attempt(backend, run.header)
+                await replay_attempt(backend, run.header, attempt_number)
             complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
         found = await backend.reader.get(uploader.header.id)
         run.state = found.state if isinstance(found, Execution) else ""
         run.status = on_success if all(complete) else "failed"
+    except AttemptUnknown as error:
+        options = "--independent " * (alone and independent) + "--attempt NUMBER"
+        run.problems.append(
+            f"{error.reason}. Compare `synod md attempts`, and state which: "
+            f"synod md sync {options} {shlex.quote(str(run.directory))}"
+        )
     except (Unavailable, Indefinite):
         run.status = "waiting"
         raise

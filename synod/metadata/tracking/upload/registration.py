@@ -11,6 +11,7 @@ from synod.metadata.model.errors import AlreadyExists
 from synod.metadata.objects.params import put_params
 from synod.metadata.runs.attempts.creation import built_in_types, create_run, prepare_run, record_spool
 from synod.metadata.runs.attempts.forks import without_required_source
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.rollback import Rebinder, needs_rebinding
 from synod.metadata.runs.attempts.starter import AttemptStarter, ImportedAttempt, bind_run
 from synod.metadata.runs.lifecycle.states import require_owned_run
@@ -32,15 +33,25 @@ class Registration:
         self._progress = progress
         self._verified = run.heartbeat is not None and run.header.id != 0
         self._renewals: dict[int, int] = {}
+        self._refusal = ""
+        """Why the spool has no place in its run. Finding that out may read all points, so it is not repeated."""
 
     def reset(self) -> None:
         """Look for the run again at the next `register`."""
-        self._verified = False
+        self._verified, self._refusal = False, ""
 
     async def register(self) -> None:
-        """Find the run in the store, or create it if it started without one. Raises `RunLost`."""
-        if self._verified:
-            return
+        """Find the run in the store, or create it if it started without one. Raises `RunLost`, `AttemptUnknown`."""
+        if self._refusal:
+            raise AttemptUnknown(self._refusal)
+        if not self._verified:
+            try:
+                await self._register()
+            except AttemptUnknown as error:
+                self._refusal = error.reason
+                raise
+
+    async def _register(self) -> None:
         backend = self._run.backend
         await backend.db.open_nearby()
         self._progress.note_answer()
@@ -94,6 +105,7 @@ class Registration:
                 self._progress.note_work,
                 connected=self._run.connected,
                 grant=grant,
+                stated=self._run.attempt_number,
             )
             self._run.header = await starter.start()
             self._run.compare_with(starter.predecessor, begin.name)
