@@ -33,6 +33,7 @@ from synod.metadata.model import (
     now_ms,
 )
 from synod.metadata.model.arguments import as_text, as_tuple, id_of, needs_lookup
+from synod.metadata.model.clocks import ClockReading, read_clock
 from synod.metadata.model.errors import AliasMoved, InvalidValue, NotFound, WrongState
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database, reclaiming
@@ -59,6 +60,7 @@ class StoredStamp(msgspec.Struct, frozen=True, array_like=True):
     stamp: Stamp
     requested_at: int | None = None
     """As in `AliasChange`; None if the change did not wait, so that the revision of this record stands for it."""
+    clock: ClockReading | None = None
 
 
 decode_stamp: Final = msgspec.msgpack.Decoder(StoredStamp).decode
@@ -67,7 +69,8 @@ decode_stamp: Final = msgspec.msgpack.Decoder(StoredStamp).decode
 def decode_change(item: KeyValue) -> AliasChange:
     """Return the change that has written a stamp."""
     stored = decode_stamp(item.value)
-    return AliasChange(stored.stamp, item.mod_revision if stored.requested_at is None else stored.requested_at)
+    requested_at = item.mod_revision if stored.requested_at is None else stored.requested_at
+    return AliasChange(stored.stamp, requested_at, stored.clock)
 
 
 class AliasStore:
@@ -175,11 +178,12 @@ class AliasStore:
         is_rollback: bool = False,
         stamp: Stamp | None = None,
         requested_at: int | None = None,
+        clock: ClockReading | None = None,
     ) -> None:
         """Move or remove an alias, and record that. ``asset`` spares a read if the caller knows the alias's asset."""
         item = await txn.get(self._keys.alias(alias))
         txn.registry_changes.append(AliasMove(alias, target, is_rollback, stamp is not None, requested_at))
-        self.write_stamp(txn, alias, target, stamp, requested_at)
+        self.write_stamp(txn, alias, target, stamp, requested_at, clock=clock)
         if target == (None if item is None else int(item.value)):
             # The call is audited, but is no move. A rewrite of the alias's key would read as a gap in its history.
             txn.unchanged_aliases[alias] = target
@@ -208,11 +212,13 @@ class AliasStore:
         target: int | None,
         stamp: Stamp | None = None,
         requested_at: int | None = None,
+        *,
+        clock: ClockReading | None = None,
     ) -> None:
         """Record when a change of an alias was requested; by default now."""
-        txn.put(
-            self._keys.alias_stamp(alias), encode(StoredStamp(alias, target, stamp or Stamp(now_ms()), requested_at))
-        )
+        if stamp is None:
+            stamp, clock = Stamp(now_ms()), read_clock()
+        txn.put(self._keys.alias_stamp(alias), encode(StoredStamp(alias, target, stamp, requested_at, clock)))
 
     async def write_rename(self, txn: TransactionBuilder, asset: int, alias: str, new_alias: str | None) -> None:
         """Rename an alias with its asset, or remove it with its asset, whose history goes too."""

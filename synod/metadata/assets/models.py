@@ -47,6 +47,7 @@ from synod.metadata.model import (
     now_ms,
 )
 from synod.metadata.model.arguments import id_of, one_of
+from synod.metadata.model.clocks import ClockReading
 from synod.metadata.model.errors import InvalidValue, NotFound, WrongState, referenced
 from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.objects.reader import ObjectReader
@@ -361,6 +362,7 @@ class ModelStore:
         *,
         stamp: Stamp | None = None,
         requested_at: int | None = None,
+        clock: ClockReading | None = None,
         **fields: Any,
     ) -> Artifact:
         """Register a run's upload: with ``aliases`` as a model's next version, else as a file. Its type is defined."""
@@ -372,7 +374,7 @@ class ModelStore:
             created = await self._assets.add_version(txn, asset, properties=properties, **fields)
             for alias in aliases:
                 await self._aliases.write_alias(
-                    txn, alias, created.id, asset=asset.id, stamp=stamp, requested_at=requested_at
+                    txn, alias, created.id, asset=asset.id, stamp=stamp, requested_at=requested_at, clock=clock
                 )
         if (path := parse_path(created.uri)) is not None and path.kind == "upload":
             await self._writer.files.register(txn, created.uri, properties)

@@ -1,7 +1,7 @@
 """The order of what runs have logged. No I/O.
 
-What was logged while connected is ordered by its commits, so no clock decides. What was logged while disconnected is
-placed by its `Stamp`, which is the same in whatever order the spools are synced.
+What was logged while connected is ordered by its commits, so no clock decides. A change of an alias that was requested
+while disconnected is ordered by its `ClockReading`, if that proves anything.
 
 A run's outputs sort by attempt and then by revision. Only those that were uploaded from a spool after its process had
 ended sort by time and spool. The outputs of an attempt that is uploaded after its successor get `LATE_PROPERTY`, and a
@@ -15,6 +15,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from synod.metadata.model import Artifact, OutputPosition
+from synod.metadata.model.clocks import ClockReading, is_later
 
 Arrival = tuple[int, int]
 """The creation time and the revision of an output."""
@@ -33,12 +34,16 @@ class AliasChange(NamedTuple):
     stamp: Stamp
     requested_at: int
     """The store's revision when it was requested; 0 if the client was disconnected, or used another store."""
+    clock: ClockReading | None = None
+    """When it was requested. Releases up to 0.11.0 recorded none."""
 
     def follows(self, other: AliasChange) -> bool:
-        """Return True if this one was requested later. Clocks of two hosts decide only if a revision is unknown."""
-        if self.requested_at and other.requested_at and self.stamp.spool != other.stamp.spool:
+        """Return True if this one was provably requested later. Of two changes, neither may follow the other."""
+        if self.stamp.spool and self.stamp.spool == other.stamp.spool:
+            return self.stamp > other.stamp
+        if self.requested_at and other.requested_at:
             return self.requested_at > other.requested_at
-        return self.stamp > other.stamp
+        return is_later(self.clock, other.clock)
 
 
 def sort_outputs(outputs: Iterable[Artifact]) -> list[Artifact]:

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from synod.metadata.assets.aliases import AliasStore, decode_change
 from synod.metadata.assets.ordering import Stamp
 from synod.metadata.model import ACTIVE_STAGES, asset_name_of
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import Superseded
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import AliasMove, PointerName, StageAssignment
@@ -47,12 +48,15 @@ class RequestOrder:
         pin = await self._db.pins.pin(PointerName.parse(move.alias), txn.revision)
         latest = max(last.requested_at if last else 0, pin.requested_at or 0 if pin else 0)
         if latest < arrival.revision:
-            self._aliases.write_stamp(txn, move.alias, move.target, Stamp(arrival.time_ms), arrival.revision)
+            stamp, clock = Stamp(arrival.time_ms), read_clock().at(arrival.time_ms)
+            self._aliases.write_stamp(txn, move.alias, move.target, stamp, arrival.revision, clock=clock)
             return
         is_move = pin.target != move.target if pin else move.alias in txn.promoted
         if is_move:
             raise _superseded(move.alias)
-        self._aliases.write_stamp(txn, move.alias, move.target, last.stamp if last else None, latest)
+        self._aliases.write_stamp(
+            txn, move.alias, move.target, last.stamp if last else None, latest, clock=last.clock if last else None
+        )
 
     async def order_stages(self, txn: TransactionBuilder, assignments: Sequence[StageAssignment]) -> None:
         """Order a transaction's assignments of stages. The last is the one that the caller has named."""

@@ -29,6 +29,7 @@ from synod.metadata.metrics.points import validate_metric_name, validate_metric_
 from synod.metadata.metrics.series import STEP_MAX
 from synod.metadata.model import SOURCE_NAME_PROPERTY, TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
 from synod.metadata.model.arguments import as_dict, as_text, id_of, path_to_text, storable_text
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue
 from synod.metadata.model.redaction import REDACTED, TextMask, find_secrets, redact, redact_urls
 from synod.metadata.objects.params import PARAMS_MAX, batches, flatten, trace_replaced
@@ -484,7 +485,8 @@ class Recorder:
         """Give a file the current time, which keeps this process's order even if the clock steps back."""
         self._file_time_ms = max(self._file_time_ms, now_ms())
         revision = record.revision if record.is_connected else self.newest_revision()
-        return msgspec.structs.replace(record, time_ms=self._file_time_ms, revision=revision)
+        clock = read_clock() if record.model else None
+        return msgspec.structs.replace(record, time_ms=self._file_time_ms, revision=revision, clock=clock)
 
     def _with_revision(self, record: LoggedFile) -> LoggedFile:
         """Give a model that is about to wait for its upload a place among the changes of its aliases."""

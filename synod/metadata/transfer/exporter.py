@@ -165,11 +165,13 @@ async def _aliases(
     targets = await metadata.aliases(at=revision)
     items = await metadata.backend.db.read_prefix(metadata.keys.alias_stamps, revision) if chosen else []
     stored = (decode_stamp(item.value) for item in items)
-    stamps = {each.alias: each.stamp for each in stored if each.target == targets.get(each.alias)}
+    stamps = {each.alias: (each.stamp, each.clock) for each in stored if each.target == targets.get(each.alias)}
     for alias in sorted({*targets, *stamps}):
         if targets.get(alias) in chosen or is_whole:
-            time_ms, spool = stamps.get(alias, Stamp())
-            yield AliasRecord(alias=alias, target=str(targets.get(alias, "")), time_ms=time_ms, spool=spool)
+            (time_ms, spool), clock = stamps.get(alias, (Stamp(), None))
+            yield AliasRecord(
+                alias=alias, target=str(targets.get(alias, "")), time_ms=time_ms, spool=spool, clock=clock
+            )
 
 
 async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:

@@ -19,6 +19,7 @@ from synod.metadata.assets.references import LATEST
 from synod.metadata.assets.stages import NO_STAGE, stage_of
 from synod.metadata.legacy.guesses import UnrecordedPromotions
 from synod.metadata.model import DRAFT, MODEL_STAGE_TAG, PUBLISHED, PURGED, Artifact
+from synod.metadata.model.clocks import is_later
 from synod.metadata.objects.tags import decode_tag
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.pin_records import PointerName
@@ -88,7 +89,9 @@ class PromotionLoader:
                 return "may have been withdrawn here by an earlier release, and is left out"
             if not report.dry_run:
                 stamp = Stamp(record.time_ms, record.spool) if record.time_ms else None
-                await backend.aliases.write_alias(txn, alias, decision.id, stamp=stamp, requested_at=0)
+                await backend.aliases.write_alias(
+                    txn, alias, decision.id, stamp=stamp, requested_at=0, clock=record.clock
+                )
             return _ADDED
 
         outcome = await backend.db.transact("import", build, reading=True)
@@ -115,9 +118,11 @@ class PromotionLoader:
     async def _write_stamp(self, alias: str, target: int | None, record: AliasRecord, txn: TransactionBuilder) -> None:
         """Take the source's stamp if it is the later one, and the alias has the same target in both stores."""
         current, item = await txn.get(self._keys.alias(alias)), await txn.get(self._keys.alias_stamp(alias))
-        stamp, own = Stamp(record.time_ms, record.spool), decode_stamp(item.value).stamp if item else Stamp()
-        if (int(current.value) if current else None) == target and stamp > own and not self._report.dry_run:
-            self._backend.aliases.write_stamp(txn, alias, target, stamp, requested_at=0)
+        if (int(current.value) if current else None) != target or self._report.dry_run or not record.time_ms:
+            return
+        if item is None or is_later(record.clock, decode_stamp(item.value).clock):
+            stamp = Stamp(record.time_ms, record.spool)
+            self._backend.aliases.write_stamp(txn, alias, target, stamp, requested_at=0, clock=record.clock)
 
     async def load_stages(self) -> None:
         """Put versions in the stages that their models have never used here."""

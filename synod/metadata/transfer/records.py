@@ -155,6 +155,7 @@ class AliasRecord(msgspec.Struct, frozen=True, kw_only=True, tag_field="record",
     time_ms: int = 0
     spool: str = ""
     """The stamp of its last change. Earlier releases wrote none."""
+    clock: ClockReading | None = None
 
 
 class TraceRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="trace"):

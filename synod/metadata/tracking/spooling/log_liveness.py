@@ -18,6 +18,7 @@ from replica.files.file_locks import LocksUnsupported, lock, lock_if_supported
 from replica.ownership import mounts
 from replica.ownership.process import Liveness, ProcessRecord
 from replica.system.platforms import O_BINARY
+from synod.metadata.model.clocks import ClockReading, name_clock
 
 WRITER_FILE: Final = "writer.json"
 NEW_WRITER_FILE: Final = "writer"
@@ -93,6 +94,12 @@ def recorded_writer(directory: Path) -> ProcessRecord | None:
         return next(filter(None, map(ProcessRecord.read, paths)), None)
     except OSError:
         return ProcessRecord()
+
+
+def writer_clock(directory: Path, time_ms: int) -> ClockReading | None:
+    """Return a time in a log as a reading of its writer's wall clock. Up to 0.11.0, records have no reading."""
+    writer = recorded_writer(directory)
+    return ClockReading(name_clock(writer.kernel, writer.host), time_ms) if writer and writer.pid else None
 
 
 def _size(path: Path) -> int:

@@ -12,6 +12,7 @@ from synod.metadata.assets.media_names import parse_media_name
 from synod.metadata.metrics.columns import by_step
 from synod.metadata.metrics.rows import Series
 from synod.metadata.model import MODEL_TYPE, Artifact, Best, MetricOrigin, Point
+from synod.metadata.model.clocks import ClockReading
 from synod.metadata.model.errors import RunLost
 from synod.metadata.runs.attempts.media import DEFAULT_STEP_PROPERTY
 from synod.metadata.runs.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
@@ -109,6 +110,8 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     checkpoint: Checkpoint = Checkpoint()
     is_connected: bool = False
     """`revision` was read from the store during the call, so it orders the model without a clock."""
+    clock: ClockReading | None = None
+    """When a model was logged."""
 
 
 Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End

@@ -1,6 +1,6 @@
 """Registers the files and models of a spool, which may arrive after newer ones or later changes of their aliases.
 
-A late model moves an alias unless a later `AliasChange` has arrived first. Versions are numbered on arrival, so it does
+A late model moves an alias only if it is provably newer (`alias_changes`). Versions are numbered on arrival, so it does
 become ``latest``. Both cases are reported. So is a protected alias, which only a maintainer's live run moves, and an
 alias that a job names after its run was cancelled.
 """
@@ -14,16 +14,13 @@ from typing import Any, Final
 
 import msgspec
 
-from synod.metadata.assets.aliases import decode_change, decode_stamp
 from synod.metadata.assets.ordering import AliasChange, Stamp, sort_outputs
 from synod.metadata.assets.references import LATEST
 from synod.metadata.backend import Backend
-from synod.metadata.legacy.guesses import guess_alias_change
 from synod.metadata.model import (
     CANCELED,
     FILE_TYPE,
     MODEL_TYPE,
-    PUBLISHED,
     SOURCE_NAME_PROPERTY,
     Artifact,
     Execution,
@@ -44,6 +41,7 @@ from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.artifacts.files import validate_artifact_name
 from synod.metadata.tracking.settings import logger
 from synod.metadata.tracking.spooling.records import LoggedFile, as_version, model_with_later_values
+from synod.metadata.tracking.upload.alias_changes import read_later_changes
 
 LATE_MS: Final = 5000
 """A live run's model that has waited longer than this is late for the changes that were made while it waited."""
@@ -95,10 +93,10 @@ class OutputRegistrar:
         fields |= await self._read_fields(backend, txn, header, record)
         own, seen = self._own_change(header, record, txn.arrival.revision)
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
-        changed, newer = set[str](), None
+        changed, newer = dict[str, str](), None
         # However short its wait was, a model must not undo a promotion that was made meanwhile.
         if record.model and (is_late or own.requested_at):
-            changed, newest = await _read_later_changes(backend, txn, record, own, seen, run=run)
+            changed, newest = await read_later_changes(backend, txn, header, record, own, seen=seen)
             newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
@@ -114,11 +112,12 @@ class OutputRegistrar:
             await backend.models.write_output(txn, run, aside or name, None, **fields)
             return
         fields["properties"] = fields["properties"] | _describe_default_step(record)
-        fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
+        requested_at = own.requested_at if is_late or own.requested_at else None
+        fields |= {"stamp": own.stamp, "requested_at": requested_at, "clock": own.clock}
         version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
         self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
         withheld = [alias for alias in record.aliases if alias not in aliases]
-        self._uncommitted |= _explain_withheld(run, record, version, withheld, refusals, is_released=is_released)
+        self._uncommitted |= _explain_withheld(run, record, version, withheld, refusals, changed=changed)
         if newer and (aside or not await txn.peek(backend.keys.edge_at(run, EdgeCode.OUTPUTS, newer.id))):
             self._uncommitted[name] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
@@ -126,8 +125,9 @@ class OutputRegistrar:
             )
         elif is_released:
             self._uncommitted[latest] = (
-                f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} was "
-                "deleted or renamed after it was logged. Delete this one too if it must not be served"
+                f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} "
+                f"{changed[latest]} deleted or renamed after it was logged. "
+                "Delete this one too if it must not be served"
             )
 
     async def _rename_hidden(self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile) -> None:
@@ -152,13 +152,11 @@ class OutputRegistrar:
 
     def _own_change(self, header: Header, record: LoggedFile, arrival: int) -> tuple[AliasChange, int]:
         """Return when a record was logged, and the revision of this store that its process had seen, or 0."""
-        started = header.attempt or header.begin  # release 0.4.0 recorded no time for a model
-        spool = header.key
-        stamp = Stamp(record.time_ms or (started.time_ms if started else header.created_ms), spool[:SPOOL_DIGITS])
+        stamp = Stamp(logged_ms(header, record), header.key[:SPOOL_DIGITS])
         seen = 0 if self._replay or header.restored_ms else record.revision  # it may be another store's
         if arrival and not (seen and record.is_connected):  # it has waited for its pinned copy
-            return AliasChange(stamp, arrival - 1), arrival - 1
-        return AliasChange(stamp, seen if record.is_connected else 0), seen
+            return AliasChange(stamp, arrival - 1, record.clock), arrival - 1
+        return AliasChange(stamp, seen if record.is_connected else 0, record.clock), seen
 
     async def _find_refusals(
         self,
@@ -241,6 +239,12 @@ class OutputRegistrar:
             self._report(note)
 
 
+def logged_ms(header: Header, record: LoggedFile) -> int:
+    """Return when a model was logged. Release 0.4.0 recorded no time, so the start of its run stands in."""
+    started = header.attempt or header.begin
+    return record.time_ms or (started.time_ms if started else header.created_ms)
+
+
 def attempt_keys(backend: Backend, header: Header) -> list[bytes]:
     """Return the key of the attempt that a process belongs to, unless no other attempt can precede it."""
     if header.attempt is not None:
@@ -255,8 +259,8 @@ async def _follows_cancellation(
 ) -> bool:
     """Return True if a run's own job has logged a model after the run was cancelled, which does not stop a process.
 
-    The run's state at the model's revision decides, or for a short request its state now. As between two changes of an
-    alias, clocks decide only if the store cannot: the process was disconnected, or that revision is compacted.
+    The run's state at the model's revision decides, or for a short request its state now. If the process was
+    disconnected, or that revision is compacted, only a job that has cancelled itself is known to have logged it before.
     """
     if header.from_guest:
         return False
@@ -269,7 +273,8 @@ async def _follows_cancellation(
         with suppress(StaleRevision):
             (then,) = await backend.reader.read_stored([run.id], own.requested_at)
             return isinstance(then, Execution) and then.state == CANCELED
-    return own.stamp.time_ms > run.update_time_ms
+    cursors = await backend.db.read_prefix(backend.keys.cursors_of(run.id), txn.revision)
+    return all(cursor.mod_revision != run.revision for cursor in cursors)  # a log's `End` commits with its cursor
 
 
 async def _is_best(
@@ -290,40 +295,6 @@ async def _is_best(
     )
 
 
-async def _read_later_changes(
-    backend: Backend, txn: TransactionBuilder, record: LoggedFile, own: AliasChange, seen: int, *, run: int
-) -> tuple[set[str], Artifact | None]:
-    """Return the aliases that were changed after a model was logged, and the latest version if that is newer.
-
-    What was committed up to the revision ``seen`` came before the model, whatever the clocks say.
-    """
-    keys, latest = backend.keys, f"{record.name}@{LATEST}"
-    await txn.prefetch([keys.name_release(record.name), *map(keys.alias_stamp, [*record.aliases, latest])])
-    owner = await txn.get(keys.asset_name(record.name))
-    asset = int(owner.value) if owner else 0
-    changes: list[tuple[str, AliasChange, int]] = []
-    for alias in record.aliases:
-        current, item = await txn.get(keys.alias(alias)), await txn.get(keys.alias_stamp(alias))
-        if item and decode_stamp(item.value).target == (int(current.value) if current else None):
-            changes.append((alias, decode_change(item), item.mod_revision))
-        # A model without a time counts as logged when its run started, but follows the run's own earlier ones.
-        elif record.time_ms or not (
-            current and await txn.peek(keys.edge_at(run, EdgeCode.OUTPUTS, int(current.value)))
-        ):
-            time_ms, revision = await guess_alias_change(backend.db, backend.reader, txn, asset, alias)
-            changes.append((alias, AliasChange(Stamp(time_ms), 0), revision))
-    if item := await txn.get(keys.alias_stamp(latest)):
-        changes.append((latest, decode_change(item), item.mod_revision))
-    if item := await txn.get(keys.name_release(record.name)):
-        changes.append((latest, AliasChange(Stamp(int(item.value)), item.mod_revision), item.mod_revision))
-    changed = {alias for alias, other, revision in changes if revision > seen and other.follows(own)}
-    newest = await backend.assets.newest(asset, {PUBLISHED}, txn.revision) if asset else None
-    if newest is None or newest.created <= seen:
-        return changed, None
-    logged_ms = newest.position.time_ms if newest.position else newest.create_time_ms
-    return changed, newest if logged_ms > own.stamp.time_ms else None
-
-
 def _explain_withheld(
     run: int,
     record: LoggedFile,
@@ -331,13 +302,15 @@ def _explain_withheld(
     aliases: list[str],
     refusals: dict[str, str],
     *,
-    is_released: bool,
+    changed: dict[str, str],
 ) -> dict[str, str]:
     """Return a warning for each alias that was not moved to a new version."""
     warnings, name = {}, record.name
     since = "it was logged" if record.time_ms else "its run started"
     for alias in aliases:
-        change = f"a model called {name} was deleted or renamed" if is_released else f"{alias} was changed"
+        change = f"{alias} {changed.get(alias)} changed"
+        if verb := changed.get(f"{name}@{LATEST}"):
+            change = f"a model called {name} {verb} deleted or renamed"
         reason = refusals.get(alias, f"{change} after {since}")
         warnings[alias] = (
             f"run {run}: {version} is registered, but {reason}, so the alias stays as it "

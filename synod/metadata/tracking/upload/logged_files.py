@@ -29,6 +29,7 @@ from synod.metadata.runs.attempts.media import (
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.tracking.artifacts.files import UnusableSource, root_of_upload, store_files
 from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.log_liveness import writer_clock
 from synod.metadata.tracking.spooling.records import (
     LoggedFile,
     file_with_absolute_step,
@@ -36,7 +37,7 @@ from synod.metadata.tracking.spooling.records import (
 from synod.metadata.tracking.spooling.spool import Log
 from synod.metadata.tracking.upload.cursors import Write
 from synod.metadata.tracking.upload.destination import Destination
-from synod.metadata.tracking.upload.late_models import OutputRegistrar, attempt_keys
+from synod.metadata.tracking.upload.late_models import OutputRegistrar, attempt_keys, logged_ms
 from synod.metadata.tracking.upload.losses import (
     predates_restore,
     require_files,
@@ -72,6 +73,8 @@ class FileWriter:
             access = await backend.db.artifact_root.locate(record.location, self._run.storage_options)
             await require_files(record, access.options)
         stored = await self.store_copy(log, record)
+        if stored.model and stored.clock is None:
+            stored = msgspec.structs.replace(stored, clock=writer_clock(log.path, logged_ms(self._run.header, stored)))
         await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
         backend.writer.add_root(stored.location or root_of_upload(stored.uri))
         fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}

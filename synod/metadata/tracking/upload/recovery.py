@@ -15,7 +15,6 @@ from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.ownership.process import Liveness
 from synod.metadata.backend import Backend
 from synod.metadata.model import FAILED, LEASE_ENDED, Execution
-from synod.metadata.model.clocks import ClockReading, name_clock
 from synod.metadata.model.errors import AttemptNotStarted, RunLost, WrongLayout
 from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.lifecycle.records import Attempt, End, Header
@@ -25,7 +24,7 @@ from synod.metadata.tracking.artifacts.files import UploadFailed
 from synod.metadata.tracking.processes.independent import is_alone, replay_attempt, resumes_by_id
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import spool_root
-from synod.metadata.tracking.spooling.log_liveness import recorded_writer
+from synod.metadata.tracking.spooling.log_liveness import recorded_writer, writer_clock
 from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
 from synod.metadata.tracking.spooling.removal import HEADER_FILE, remove_remnants
 from synod.metadata.tracking.spooling.spool import Log, logs_in
@@ -146,11 +145,10 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
 
 
 def _with_clock(header: Header, log: Log) -> Header:
-    """Return a header whose attempt has a clock reading. Up to 0.11.0, only the writer's record names the clock."""
     attempt = header.attempt
-    if attempt is None or attempt.clock is not None or (writer := recorded_writer(log.path)) is None or not writer.pid:
+    if attempt is None or attempt.clock is not None:
         return header
-    clock = ClockReading(name_clock(writer.kernel, writer.host), attempt.time_ms)
+    clock = writer_clock(log.path, attempt.time_ms)
     return msgspec.structs.replace(header, attempt=msgspec.structs.replace(attempt, clock=clock))
 
 

@@ -15,6 +15,7 @@ from synod.console.artifacts.tree import FileTree, Mount
 from synod.metadata.assets.file_tree import to_layer
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import now_ms
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.runs.lifecycle import states
 from synod.metadata.tracking import recorder
 from synod.metadata.tracking.upload import flusher, late_models, logged_files
@@ -24,6 +25,7 @@ from synod.metadata.transfer.importer import import_records
 from tests.support.trainings import TIMEOUT_S
 from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.tracking.artifacts.checkpoint_order_support import next_millisecond
+from tests.unit.metadata.tracking.upload.late_models_support import cut_off
 from tests.unit.metadata.transfer.backup.restore_support import call
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("local_store")]
@@ -191,17 +193,17 @@ def test_a_process_moves_no_alias_once_its_run_is_cancelled(job, tmp_path, monke
 def test_a_cancellation_during_an_upload_does_not_stop_its_promotion(job, tmp_path, monkeypatch, is_compacted):  # noqa: F811
     def cancel_and_store(*arguments):
         job.md.cancel(run.id)
-        if is_compacted:  # so that only the clocks are left
+        if is_compacted:  # so that nothing says which came first
             job.store.compact(job.md.get(run.id).revision)
         return store_files(*arguments)
 
     (weights := tmp_path / "weights").write_bytes(b"weights")
     run, store_files = job.start(key=None), recorder.store_files
-    monkeypatch.setattr(states, "now_ms", lambda: now_ms() + (HOUR_MS if is_compacted else -HOUR_MS))
+    monkeypatch.setattr(states, "now_ms", lambda: now_ms() - HOUR_MS)
     monkeypatch.setattr(recorder, "is_long_upload", lambda _: True)
     monkeypatch.setattr(recorder, "store_files", cancel_and_store)
-    run.log_model(weights, "net", aliases="prod")
-    assert job.md.resolve("net@prod").name == "net@1"
+    assert run.log_model(weights, "net", aliases="prod").name == "net@1"
+    assert list(job.md.aliases()) == ["net@prod"] * (not is_compacted)
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
@@ -230,16 +232,14 @@ def test_a_clock_that_steps_back_does_not_reorder_the_models_of_a_run(job, start
     assert job.md.resolve("net@prod").custom["label"] == "last"
 
 
-def cut_off(run):
-    """Make a live run log as if it had not seen the store's changes so far."""
-    run._started._recorder.newest_revision = lambda: 0
-    run._started._recorder.read_revision = lambda: None
-    return run
+def log_in_the_past(monkeypatch, age_ms):
+    monkeypatch.setattr(recorder, "now_ms", lambda: now_ms() - age_ms)
+    monkeypatch.setattr(recorder, "read_clock", lambda: read_clock().at(now_ms() - age_ms))
 
 
 def test_a_live_run_does_not_undo_a_change_during_its_outage(job, tmp_path, monkeypatch, caplog):  # noqa: F811
     log_model(job.start(key=None), tmp_path, "new")
-    monkeypatch.setattr(recorder, "now_ms", lambda: now_ms() - 2 * late_models.LATE_MS)
+    log_in_the_past(monkeypatch, 2 * late_models.LATE_MS)
     log_model(cut_off(job.start(key=None)), tmp_path, "old")
     assert job.md.resolve("net@prod").custom["label"] == "new"
     assert "synod md alias net@prod net@2" in caplog.text
@@ -324,7 +324,7 @@ def test_a_model_that_was_logged_after_a_deletion_is_not_reported_as_logged_befo
 
 def test_keep_spares_the_late_model_of_a_live_run_that_was_uploaded_in_the_background(job, tmp_path, monkeypatch):  # noqa: F811
     log_model(job.start(key=None), tmp_path, "new")
-    monkeypatch.setattr(recorder, "now_ms", lambda: now_ms() - 3_600_000)
+    log_in_the_past(monkeypatch, HOUR_MS)
     with cut_off(job.start(key=None)) as run:
         run.log_model(tmp_path / "weights", "net", aliases="prod", keep=1, background=True)
         run.flush()
@@ -347,14 +347,14 @@ def test_the_attempts_of_a_job_give_the_same_aliases_in_any_order(job, start, tm
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-def test_the_key_of_a_spool_decides_between_equal_times(job, start, tmp_path, monkeypatch, order):  # noqa: F811
+def test_the_boot_clock_decides_between_equal_times(job, start, tmp_path, monkeypatch, order):  # noqa: F811
     monkeypatch.setattr(recorder, "now_ms", lambda: 1000)
     runs = [start(node, key=None) for node in range(2)]
     for run in runs:
         log_model(run, tmp_path, run.ref)
     for node in order:
         job.sync(tmp_path / f"node-{node}")
-    assert job.md.resolve("net@prod").custom["label"] == max(run.ref for run in runs)
+    assert job.md.resolve("net@prod").custom["label"] == runs[-1].ref
 
 
 def test_setting_an_alias_to_its_own_target_counts_as_a_change(job, start, tmp_path):  # noqa: F811
