@@ -1,6 +1,7 @@
 """What an example runs in: stores in memory, hosts with spools and clocks, and reads through the public API."""
 
 import asyncio
+import collections
 import contextlib
 import itertools
 import shutil
@@ -13,8 +14,10 @@ import pytest
 import uvloop
 
 import synod
+from replica.ownership.process import Kernel
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
+from synod.metadata.model import clocks
 from synod.metadata.runs.attempts import starter as attempts
 from tests.model import clusters, internals
 from tests.model.drivers import CommandLine, Rejected
@@ -35,6 +38,12 @@ class World:
         patch.setattr(asyncio, "new_event_loop", uvloop.new_event_loop)
         patch.setattr(time, "time", lambda: float(self._now_s()))
         patch.setattr(time, "time_ns", lambda: self._now_s() * 10**9)
+        # Each host has its own clock, whose time service knows its error. Readings of one second are still in order.
+        self._readings = collections.defaultdict(itertools.count)
+        patch.setattr(clocks, "current_kernel", lambda: Kernel(boot_id=f"host {self._host}"))
+        patch.setattr(clocks, "now", lambda: 0.0)
+        patch.setattr(clocks, "now_ms", lambda: 1000 * self._now_s() + next(self._readings[self.time_s]))
+        patch.setattr(clocks, "_read_error_ms", lambda: 1000 * abs(self.skews_s.get(self._host, 0)))
 
     def _now_s(self):
         return self._epoch_s + self.time_s + self.skews_s.get(self._host, 0)

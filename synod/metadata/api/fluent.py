@@ -49,7 +49,7 @@ from synod.metadata.tracking.manager import TTL_S
 from synod.metadata.tracking.processes.child_exit import at_child_exit
 from synod.metadata.tracking.processes.exit_status import is_in_exit_handler
 from synod.metadata.tracking.processes.failures import UnknownOutcome
-from synod.metadata.tracking.processes.launch import detect_launch, validate_label
+from synod.metadata.tracking.processes.launch import detect_launch, process_age_ms, validate_label
 from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
 from synod.metadata.tracking.processes.ranks import RANK_TAG
 from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
@@ -201,6 +201,7 @@ def start_run(
             has_params=bool(run_params),
             names_default=experiment == DEFAULT_EXPERIMENT,
             clock=read_clock(),
+            process_age_ms=process_age_ms(),
         )
     elif launch.rank or launch.distributed:
         run_tags[RANK_TAG] = str(launch.rank)

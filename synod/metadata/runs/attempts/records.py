@@ -67,6 +67,8 @@ class StoredAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     clock: ClockReading | None = None
     predecessors: dict[str, bool] = {}
     """As in `Attempt`. With them, `order` places the attempts that arrive later."""
+    overlaps: bool = False
+    """The attempt before it still held its lease. It is only recorded where launches may look alike."""
 
     @property
     def id(self) -> str:

@@ -372,12 +372,14 @@ class AttemptStarter:
                 txn.put(backend.keys.attempt(identity, ended.key), encode(ended))
             if run.state == COMPLETE and not self._attempt.reopen:
                 txn.warnings.append(f"{run.label} was complete, and gets one more attempt from a spool with its key")
-            if await self._displaces_process(txn, run):
+            is_by_id = isinstance(self._attempt.run, int) and not (self._is_replay or self._header.id)
+            overlaps = (is_by_id or not own.launch.unique) and await self._displaces_process(txn, run)
+            if is_by_id and overlaps:  # with a key, that is an ordinary requeue
                 txn.warnings.append(
                     f"resume= takes {run.label} from a process that is running, or was killed seconds ago, and which "
                     f"can log no more. {GUEST_ADVICE.format(run=run.id)}"
                 )
-            own = replace(place(self._record, earlier, len(earlier)), hides=True)
+            own = replace(place(self._record, earlier, len(earlier)), hides=True, overlaps=overlaps)
             await self._confirm_default(txn, identity)
             self._put(txn, identity, own)
 
@@ -416,9 +418,8 @@ class AttemptStarter:
             await confirm_default(self._backend, txn, identity)
 
     async def _displaces_process(self, txn: TransactionBuilder, run: Execution) -> bool:
-        """Return True if a resume by id finds the run under another lease. With a key, that is an ordinary requeue."""
-        is_by_id = isinstance(self._attempt.run, int) and not (self._is_replay or self._header.id)
-        if not is_by_id or run.state != RUNNING:
+        """Return True if the run is under another lease."""
+        if run.state != RUNNING:
             return False
         marker = await txn.peek(self._backend.keys.run_markers(run.id)[1])
         return marker is not None and marker.lease not in {0, self._lease}

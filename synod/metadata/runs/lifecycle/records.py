@@ -106,6 +106,8 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The caller has named the rank or the attempt."""
     distributed: bool = False
     """The environment describes a process group. Without one, the tasks of a launch may be independent."""
+    group: dict[str, str] = {}
+    """Where the ranks meet, as far as this one knows. Two launches that run at once cannot share that."""
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -132,6 +134,8 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When it started."""
     predecessors: dict[str, bool] = {}
     """The keys of the spools of attempts that are known to have started before it; True for those that had ended."""
+    process_age_ms: int = 0
+    """How long its process had run by then; 0 if that is unknown."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

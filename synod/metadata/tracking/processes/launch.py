@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final
 
+from replica.ownership.process import process_age_s
 from synod.metadata.model.arguments import as_int, storable_text
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.runs.lifecycle.records import Launch
@@ -51,6 +53,7 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
         restarts=restarts,
         explicit=explicit,
         distributed=distributed,
+        group=_group(environment),
     )
 
 
@@ -60,8 +63,28 @@ def same_launch(own: Launch, other: Launch) -> bool:
     The job step identifies a launch only if ``srun`` has numbered the rank. ``mpirun`` starts its first node's ranks
     outside any step, and a script may call ``srun`` once for each node.
     """
+    if not own.unique and any(other.group.get(name, value) != value for name, value in own.group.items()):
+        return False
     spans_steps = not own.unique and all(_SLURM_LAUNCH.fullmatch(launch.name) for launch in (own, other))
     return own.name == other.name or (spans_steps and own.restarts == other.restarts)
+
+
+def process_age_ms() -> int:
+    """Return how long this process has provably run; 0 if the system does not tell."""
+    age_s = process_age_s()
+    return 0 if math.isinf(age_s) else int(1000 * age_s)
+
+
+def _group(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return `Launch.group`. One rank may know PyTorch's master as ``localhost``, and another by an IP address."""
+    group = {"mpi": environment.get("PMIX_NAMESPACE", "") if _is_mpi(environment) else ""}
+    if _number(environment, "WORLD_SIZE") > 1:
+        address = environment.get("MASTER_ADDR", "").lower()
+        host = address.partition(".")[0]
+        group["port"] = environment.get("MASTER_PORT", "")
+        if host not in {"localhost", "127", "0", "::1", "::"}:
+            group |= {"address": address} if host.isdecimal() or ":" in host else {"host": host}
+    return {name: storable_text(value) for name, value in group.items() if value}
 
 
 def _is_mpi(environment: Mapping[str, str]) -> bool:

@@ -2,7 +2,8 @@
 
 A rank finds the attempt by the name of its launch. Some launchers repeat that name, so each rank also claims its number
 in the attempt. If another process has claimed it, that attempt is an earlier one, and the rank waits for the next.
-The rank also waits until that attempt's rank 0 has shown, since the rank's own start, that it is alive.
+The rank also waits until that attempt's rank 0 has shown, since the rank's own start, that it is alive. If two
+attempts fit (`rank_matching`), it joins neither and spools.
 """
 
 from __future__ import annotations
@@ -12,20 +13,22 @@ from functools import partial
 from typing import Final
 
 from replica.client.errors import Indefinite, LeaseUnknown, Overloaded, StorageFull, Unavailable
-from replica.ownership.process import process_age_s
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.model import COMPLETE, RUNNING, Execution, now_ms
+from synod.metadata.model import COMPLETE, RUNNING, Execution
+from synod.metadata.model.clocks import is_later, read_clock
 from synod.metadata.model.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
 from synod.metadata.runs.attempts.creation import record_spool
 from synod.metadata.runs.attempts.forks import read_forks
 from synod.metadata.runs.attempts.key_lookup import find_run, find_target
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, restarts_since
 from synod.metadata.runs.attempts.resume import already_complete
 from synod.metadata.runs.attempts.starter import bind_header
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Header
 from synod.metadata.storage.transaction import TransactionBuilder
-from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.processes.launch import process_age_ms, same_launch
+from synod.metadata.tracking.processes.rank_matching import choose_attempt
 from synod.metadata.tracking.settings import logger
 
 RANK_TAG: Final = "synod.rank"
@@ -84,6 +87,9 @@ async def wait_to_join(backend: Backend, header: Header) -> Header:
             while True:
                 try:
                     return await join_attempt(backend, header, renewals)
+                except AttemptUnknown as error:
+                    logger.warning("this rank spools what it logs: %s", error)
+                    return header
                 except (AttemptNotStarted, Unavailable, Indefinite, Overloaded, StorageFull) as error:
                     reason = error.reason
                 await asyncio.sleep(pause_s)
@@ -93,15 +99,19 @@ async def wait_to_join(backend: Backend, header: Header) -> Header:
         return header
 
 
-async def join_attempt(backend: Backend, header: Header, renewals: dict[int, int], *, replay: bool = False) -> Header:
+async def join_attempt(
+    backend: Backend, header: Header, renewals: dict[int, int], *, replay: bool = False, stated: int = 0
+) -> Header:
     """Return a rank's header with the run's id and its attempt's fencing token, which may be stale. Idempotent.
 
     Args:
         renewals: the renewal of each lease that the caller's tries have seen first. It is updated.
         replay: the rank's process is gone, so its attempt need not be running.
+        stated: the number of its attempt, if the user has given it.
 
     Raises:
         AttemptNotStarted: try again later.
+        AttemptUnknown: it may belong to several attempts.
         RunLost: the job has been restarted since this process was.
         WrongState: the run is complete, so rank 0 is refused too.
     """
@@ -128,17 +138,14 @@ async def join_attempt(backend: Backend, header: Header, renewals: dict[int, int
             is_own = header.key == stored.key and stored.fence is not None
             if is_own or header.key == claims.get(claim_key(stored.key)):
                 return stored
-        candidates = attempts if replay else _joinable(attempt, run, attempts)
-        if (
-            not replay
-            and candidates
-            and await _may_be_earlier_launch(
-                backend, attempt, run.id, txn.revision, last=candidates[-1], renewals=renewals
+        claimed = {stored.key for stored in attempts if claim_key(stored.key) in claims}
+        if stated:
+            chosen = _take_stated(run.id, attempts, claimed, stated)
+        else:
+            candidates = (
+                attempts if replay else await _joinable(backend, attempt, run, attempts, txn, renewals=renewals)
             )
-        ):
-            candidates = []
-        unclaimed = [stored for stored in candidates if claim_key(stored.key) not in claims]
-        chosen = _choose(attempt, unclaimed, replay=replay)
+            chosen = choose_attempt(attempt, run.id, attempts, candidates=candidates, claimed=claimed, replay=replay)
         if chosen is not None and (chosen.fence is not None or replay):
             txn.put(claim_key(chosen.key), header.key.encode())
             if replay:
@@ -181,15 +188,18 @@ async def _may_be_earlier_launch(
 ) -> bool:
     """Return True if launches look alike, and the run's lease may not have been renewed since this process started.
 
-    A new leader gives each lease its full time again. So the remaining time only confirms the clock of a rank 0 that
-    claims to have started later than this process. Any other has to renew its lease between two tries.
+    A new leader gives each lease its full time again. So the remaining time counts only for a rank 0 that has provably
+    started later than this process. Any other has to renew its lease between two tries. A run without a lease has no
+    live rank 0, and if this job reopens it, its own rank 0 is yet to come.
     """
-    if attempt.launch.unique or not attempt.launch.distributed:
+    if attempt.launch.unique:
         return False
+    clock, age_ms = read_clock(), process_age_ms()
+    is_younger = is_later(last.clock, clock.at(clock.time_ms - age_ms))
     # Read with the attempts, because a later lease may be that of the next rank 0.
     marker = await backend.db.get_key(backend.keys.run_markers(run)[1], revision)
     if marker is None or not marker.lease:
-        return False
+        return attempt.reopen and not is_younger
     try:
         lease = await backend.db.store.describe_lease(marker.lease)
     except LeaseUnknown:
@@ -197,22 +207,35 @@ async def _may_be_earlier_launch(
     if renewals.setdefault(marker.lease, lease.renewal) != lease.renewal:
         return False
     silent_ms = 0 if lease.remaining_ms is None else lease.ttl_ms - lease.remaining_ms
-    return max(silent_ms, now_ms() - last.time_ms) > process_age_s() * 1000
+    return silent_ms > age_ms or not is_younger
 
 
-def _joinable(attempt: Attempt, run: Execution, attempts: list[StoredAttempt]) -> list[StoredAttempt]:
+async def _joinable(
+    backend: Backend,
+    attempt: Attempt,
+    run: Execution,
+    attempts: list[StoredAttempt],
+    txn: TransactionBuilder,
+    *,
+    renewals: dict[int, int],
+) -> list[StoredAttempt]:
     """Return the attempts of rank 0 that a live worker may join: only the last, unless its launch is unique."""
     candidates = attempts
     if not attempt.launch.unique:
         candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
         if run.state == COMPLETE and attempt.reopen:  # an earlier job step may have completed it
             candidates = [stored for stored in candidates if stored.launch.name == attempt.launch.name]
-    return [stored for stored in candidates if not stored.launch.rank]
+    candidates = [stored for stored in candidates if not stored.launch.rank]
+    if candidates and await _may_be_earlier_launch(
+        backend, attempt, run.id, txn.revision, last=candidates[-1], renewals=renewals
+    ):
+        return []
+    return candidates
 
 
-def _choose(attempt: Attempt, unclaimed: list[StoredAttempt], *, replay: bool) -> StoredAttempt | None:
-    matches = [stored for stored in unclaimed if same_launch(attempt.launch, stored.launch)]
-    matches = [stored for stored in matches if stored.launch.name == attempt.launch.name] or matches
-    if replay:
-        return min(matches, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
-    return matches[-1] if matches else None
+def _take_stated(run: int, attempts: list[StoredAttempt], claimed: set[str], stated: int) -> StoredAttempt | None:
+    """Return the attempt with a number, unless it has this rank already. Raises `AttemptUnknown`."""
+    free = {number: stored for number, stored in enumerate(attempts, 1) if stored.key not in claimed}
+    if free and stated not in free:
+        raise AttemptUnknown.of(run, list(free), "belongs to")
+    return free.get(stated)

@@ -84,7 +84,11 @@ class Registration:
         begin, heartbeat = self._run.header.begin, self._run.heartbeat
         if self._run.header.attempt is not None and self._run.header.attempt.launch.rank:
             self._run.header = await join_attempt(
-                self._run.backend, self._run.header, self._renewals, replay=self._run.replay
+                self._run.backend,
+                self._run.header,
+                self._renewals,
+                replay=self._run.replay,
+                stated=self._run.attempt_number,
             )
             return False
         assert begin is not None

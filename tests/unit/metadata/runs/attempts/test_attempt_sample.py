@@ -22,7 +22,8 @@ def test_every_attempt_is_read(tmp_path, archive, source):
         packed.extractall(tmp_path, filter="data")
     url = f"file:{tmp_path / source}"
     if source == "store":
-        run_command("md", "sync", tmp_path / "spool", "--assume-dead", "--endpoints", url)
+        # The store has the two later attempts, with neither a step nor a clock reading.
+        run_command("md", "sync", tmp_path / "spool", "--assume-dead", "--attempt", 1, "--endpoints", url)
     else:
         run_command("md", "import", tmp_path / "export.jsonl", "--endpoints", url)
     with synod.connect(url) as store:

@@ -696,10 +696,11 @@ def test_points_whose_default_steps_were_taken_stay_under_their_attempt(job, hom
 
 def test_a_rank_does_not_join_a_rank_0_that_was_silent_since_its_own_start(job, monkeypatch):
     monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("MASTER_PORT", "29500")
     log(job.start(step=0), [0]).flush()  # it renews its lease no more, as if it were killed
     with monkeypatch.context() as patch:
         patch.setattr(ranks, "JOIN_TIMEOUT_S", 0.5)
-        patch.setattr(ranks, "process_age_s", lambda: -1.0)
+        patch.setattr(ranks, "process_age_ms", lambda: -1000)
         patch.setenv("RANK", "1")
         rank = job.start(step=0)
         patch.delenv("RANK")
@@ -720,7 +721,7 @@ def test_a_rank_does_not_take_an_election_for_a_heartbeat_of_rank_0(job, monkeyp
     (first := job.start(step=0)).flush()
     describe_lease = AsyncStore.describe_lease
     monkeypatch.setattr(AsyncStore, "describe_lease", describe)
-    monkeypatch.setattr(ranks, "process_age_s", lambda: 0.0)
+    monkeypatch.setattr(ranks, "process_age_ms", lambda: 0)
     monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", TIMEOUT_S if is_alive else 0.5)
     monkeypatch.setenv("RANK", "1")
     assert job.start(step=0).id == (first.id if is_alive else 0)
@@ -739,6 +740,7 @@ def test_the_lease_of_the_next_rank_0_does_not_vouch_for_the_silent_one(job, mon
         return replace(described, ttl_ms=10**15, remaining_ms=0) if lease == silent else described
 
     monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("MASTER_PORT", "29500")
     (first := log(job.start(step=0), [0])).flush()
     silent, reached, restarted = first._started._owner.heartbeat.lease, threading.Event(), threading.Event()
     read_attempts, describe_lease, reads = ranks.read_attempts, AsyncStore.describe_lease, count(1)

@@ -1,0 +1,70 @@
+"""Which of a run's attempts is that of a rank's launch. No I/O.
+
+A launch with a unique name has one attempt, or several in a row. Where launches may look alike, the rank must also
+agree with the attempt on the step, and takes none if a second attempt fits as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from itertools import takewhile
+
+from synod.metadata.model.clocks import lead_ms
+from synod.metadata.runs.attempts.order import AttemptUnknown
+from synod.metadata.runs.attempts.records import StoredAttempt
+from synod.metadata.runs.lifecycle.records import Attempt
+from synod.metadata.tracking.processes.launch import same_launch
+
+
+def choose_attempt(
+    own: Attempt,
+    run: int,
+    attempts: Sequence[StoredAttempt],
+    *,
+    candidates: Sequence[StoredAttempt],
+    claimed: Collection[str],
+    replay: bool,
+) -> StoredAttempt | None:
+    """Return the candidate that a rank belongs to; None if its attempt has not arrived. Raises `AttemptUnknown`.
+
+    ``claimed`` has the keys of the attempts that a process with this rank has joined.
+    """
+    free = [each for each in attempts if each.key not in claimed and _fits(own, each)]
+    matches = [each for each in free if each in candidates]
+    matches = [each for each in matches if each.launch.name == own.launch.name] or matches
+    if not matches:
+        return None
+    possible = _find_nearest(own, matches) if replay else matches[-1:]
+    if len(possible) == 1 and not (own.launch.unique or own.launch.group):
+        possible = [each for each in _find_overlapping(possible[0], attempts) if each in free]
+    if len(possible) > 1:
+        raise AttemptUnknown.of(run, [attempts.index(each) + 1 for each in possible], "belongs to")
+    return possible[0]
+
+
+def _fits(own: Attempt, stored: StoredAttempt) -> bool:
+    has_other_step = own.step is not None and stored.step not in {None, own.step}
+    return same_launch(own.launch, stored.launch) and (own.launch.unique or not has_other_step)
+
+
+def _find_overlapping(chosen: StoredAttempt, attempts: Sequence[StoredAttempt]) -> Sequence[StoredAttempt]:
+    """Return an attempt with those around it that have taken the run from each other's live lease."""
+    at = attempts.index(chosen)
+    before = sum(1 for _ in takewhile(lambda each: each.overlaps, reversed(attempts[1 : at + 1])))
+    after = sum(1 for _ in takewhile(lambda each: each.overlaps, attempts[at + 1 :]))
+    return attempts[at - before : at + 1 + after]
+
+
+def _find_nearest(own: Attempt, matches: Sequence[StoredAttempt]) -> Sequence[StoredAttempt]:
+    """Return the attempt that has provably started nearest to a spooled rank, or else all that may be its own."""
+    leads = [lead for each in matches if (lead := lead_ms(each.clock, own.clock)) is not None]
+    if len(leads) < len(matches):
+        return matches
+    nearest_ms, error_ms = min(leads, key=lambda lead: abs(lead[0]))
+    # A rank that joins only to report its failure does so just before the restart, but its process is older than that.
+    return [
+        each
+        for each, (ahead_ms, own_error_ms) in zip(matches, leads, strict=True)
+        if abs(ahead_ms) - own_error_ms <= abs(nearest_ms) + error_ms
+        or (not own.launch.unique and -own.process_age_ms < ahead_ms < 0 < nearest_ms)
+    ]
