@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from synod.metadata.metrics.archive import PointArchive
 from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.model.clocks import ClockReading
 from synod.metadata.runs.attempts.starter import AttemptStarter
 from synod.metadata.tracking.upload.backfill import Backfill
 from synod.metadata.transfer.resumed_runs import ResumedRunLoader
@@ -224,6 +225,7 @@ def _overwrite_later_parameters(original, self, *arguments):
 
 def _trust_the_clock(original, self, *arguments, **options):
     original(self, *arguments, **options | {"connected": False})
+    self._record = msgspec.structs.replace(self._record, clock=ClockReading("any host", self._record.time_ms))
 
 
 ORDER = test_the_order_and_the_number_of_syncs_change_no_curve_and_no_alias

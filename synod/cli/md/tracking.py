@@ -65,12 +65,7 @@ def sync(
     from replica.client.store_choice import LOCAL_URL, local_store
     from synod.metadata.tracking.upload.recovery import clean_spools, spooled_runs
 
-    if discard and (only_list or not directories):
-        raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
-    if assume_dead and not directories:
-        raise click.UsageError("--assume-dead takes the directories of the runs that are dead; --list prints them")
-    if discard or only_list:
-        reject_options("cannot be used with --list or --discard, which upload nothing", "independent", "attempt")
+    _check_options(directories, only_list=only_list, discard=discard, assume_dead=assume_dead)
     runs = spooled_runs(directories, assume_dead=assume_dead)
     if attempt and not (directories and len(runs) == 1):
         raise click.UsageError("--attempt takes the directory of one run in a spool; --list prints them")
@@ -99,6 +94,15 @@ def sync(
     undone = {"waiting", "failed", "running", "unknown"} if discard else {"waiting", "failed"}
     if not only_list and any(run.status in undone for run in runs):
         sys.exit(NOT_DONE)
+
+
+def _check_options(directories: Sequence[Path], *, only_list: bool, discard: bool, assume_dead: bool) -> None:
+    if discard and (only_list or not directories):
+        raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
+    if assume_dead and not directories:
+        raise click.UsageError("--assume-dead takes the directories of the runs that are dead; --list prints them")
+    if discard or only_list:
+        reject_options("cannot be used with --list or --discard, which upload nothing", "independent", "attempt")
 
 
 def _upload(
