@@ -201,7 +201,7 @@ def start_run(
             has_params=bool(run_params),
             names_default=experiment == DEFAULT_EXPERIMENT,
             clock=read_clock(),
-            process_age_ms=process_age_ms(),
+            process_age_ms=process_age_ms() if launch.rank else 0,
         )
     elif launch.rank or launch.distributed:
         run_tags[RANK_TAG] = str(launch.rank)

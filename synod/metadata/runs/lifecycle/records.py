@@ -135,7 +135,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     predecessors: dict[str, bool] = {}
     """The keys of the spools of attempts that are known to have started before it; True for those that had ended."""
     process_age_ms: int = 0
-    """How long its process had run by then; 0 if that is unknown."""
+    """For a rank other than 0: how long its process had run by then; 0 if that is unknown."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
