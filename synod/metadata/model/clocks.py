@@ -8,9 +8,11 @@ as NTP has bounded the error of both, and they lie further apart than those erro
 from __future__ import annotations
 
 import hashlib
+import os
 import socket
 import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -83,8 +85,15 @@ def _read_error_ms() -> int | None:
         with suppress(ImportError, OSError, AttributeError):
             import ctypes
 
+            if _may_be_killed_for_asking():
+                return None
             adjust = getattr(ctypes.CDLL(None), "adjtimex" if sys.platform == "linux" else "ntp_adjtime")
             timex = (ctypes.c_long * 64)()  # modes, offset, frequency, maximum error in µs, ...; modes 0 only reads
             if adjust(timex) >= 0 and 0 < timex[3] < 1000 * UNSYNCHRONIZED_MS:
                 return int(timex[3]) // 1000 + 1
     return None
+
+
+def _may_be_killed_for_asking() -> bool:
+    """Return True in a systemd service that filters system calls. ``@system-service`` answers this one with SIGSYS."""
+    return "INVOCATION_ID" in os.environ and b"Seccomp:\t2" in Path("/proc/self/status").read_bytes()

@@ -2,6 +2,7 @@
 
 import ctypes
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -38,5 +39,14 @@ def test_a_reading_has_the_error_that_the_kernel_reports(monkeypatch, status, er
         timex[3] = error_us
         return status
 
+    monkeypatch.delenv("INVOCATION_ID", raising=False)
     monkeypatch.setattr(ctypes, "CDLL", lambda _: SimpleNamespace(adjtimex=adjtimex))
     assert read_clock().error_ms == error_ms
+
+
+def test_a_service_with_a_filter_of_system_calls_does_not_ask_the_kernel(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("INVOCATION_ID", "1")
+        patch.setattr(Path, "read_bytes", lambda _: b"Seccomp:\t2\n")
+        patch.setattr(ctypes, "CDLL", lambda _: 1 / 0)
+        assert read_clock().error_ms is None
