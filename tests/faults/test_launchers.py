@@ -74,3 +74,21 @@ def test_a_rank_alone_resumes_the_run_of_a_rank_0(lab, ending):  # noqa: F811
         training.succeeds()
     assert (lab.md.get(failed).state, lab.steps(failed)) == ("FAILED" if killed else "COMPLETE", [0, 1])
     assert (lab.md.params(failed), len(lab.outputs(failed)), lab.spooled()) == ({"lr": 0.1}, "output" in ending, [])
+
+
+@pytest.mark.parametrize("offline", ["", "1"])
+def test_a_rank_joins_the_rank_0_that_has_spawned_it(lab, offline):  # noqa: F811
+    key = uuid.uuid4().hex
+    child = f"import synod; synod.start_run(key='{key}', rank=1).log_metrics(dict(own=1.0))"
+    lab.start(
+        f"""
+        import subprocess, sys
+        with synod.start_run("{key}", key="{key}"):
+            subprocess.run([sys.executable, "-c", {child!r}], check=True)
+        """,
+        SYNOD_OFFLINE=offline,
+    ).succeeds()
+    if offline:
+        lab.command("md", "sync")
+    (run,) = lab.md.find("synod.run", f"name = '{key}'")
+    assert (lab.steps(run.id, "own"), lab.spooled()) == ([0], [])

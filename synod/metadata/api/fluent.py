@@ -156,6 +156,7 @@ def start_run(
         rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
             from the environment of torchrun, Slurm or Open MPI.
         attempt: a name that all ranks share and that changes with each restart; by default from that environment.
+            If that identifies no launch, a rank above 0 with ``key`` needs it, unless rank 0 has spawned that rank.
         reopen: resume the run even if it is complete.
         endpoints: as for `connect`.
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or the store's root.

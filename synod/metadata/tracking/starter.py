@@ -29,12 +29,13 @@ from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.processes.heartbeat import Heartbeat
 from synod.metadata.tracking.processes.independent import is_alone
+from synod.metadata.tracking.processes.launch import is_identified
 from synod.metadata.tracking.processes.owner import Owner
 from synod.metadata.tracking.processes.ranks import is_worker, wait_to_join
 from synod.metadata.tracking.processes.worker import Participant, RunHandle
 from synod.metadata.tracking.recorder import RunConfig
 from synod.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S
-from synod.metadata.tracking.upload.handover import find_live_spool, find_predecessors, recover_attempts
+from synod.metadata.tracking.upload.handover import find_live_spool, find_predecessors, find_spawner, recover_attempts
 
 
 class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,7 +90,7 @@ class RunStarter:
             handle = RunHandle(found[0], spec.config, socket.gethostname(), str(found[1]))
             role = Participant(handle, await self._try_read(handle.header))
         elif attempt is not None and await is_worker(backend, attempt):
-            role = await self._join(header)
+            role = await self._join(_identify_launch(header, attempt))
         else:
             role = await self._own(header)
         if (attempt := role.header.attempt) is None:
@@ -231,6 +232,19 @@ class RunStarter:
             header = replace(header, resume=resume, resume_turn=fence)
         self._execution = run
         return bind_run(backend, replace(header, begin=self._begin), run, turn=fence)
+
+
+def _identify_launch(header: Header, attempt: Attempt) -> Header:
+    """Return the header of a rank. Raises `InvalidValue` if it could take any launch with its key for its own."""
+    if isinstance(attempt.run, int) or is_identified(attempt.launch):
+        return header
+    if spawner := find_spawner(header):
+        return replace(header, attempt=replace(attempt, spawner=spawner))
+    raise InvalidValue(
+        f"rank {attempt.launch.rank} was not started: no variable of a launcher identifies its launch, so it could "
+        "join another launch with the same key. In every rank, pass attempt= with a value that all ranks share and "
+        "that changes with each restart. If this process trains on its own, pass rank=0"
+    )
 
 
 def _is_importing_parent_script() -> bool:

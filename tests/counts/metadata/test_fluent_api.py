@@ -141,7 +141,8 @@ def test_no_connection_is_kept_once_the_interpreter_exits(cache, monkeypatch):
 
 
 @pytest.mark.counts
-def test_the_attempts_of_a_requeued_job_keep_their_budgets(s, where):
+def test_the_attempts_of_a_requeued_job_keep_their_budgets(s, where, monkeypatch):
+    monkeypatch.setenv("MASTER_PORT", "29500")
     train(s, where)
     attempts = {"creating": {"step": 0}, "with a step": {"step": 1}, "resuming": {}, "joining": {"rank": 1}}
     for name, options in attempts.items():

@@ -136,6 +136,8 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The keys of the spools of attempts that are known to have started before it; True for those that had ended."""
     process_age_ms: int = 0
     """For a rank other than 0: how long its process had run by then; 0 if that is unknown."""
+    spawner: str = ""
+    """For a rank whose launch nothing else identifies: the key of the spool of the rank 0 that has spawned it."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

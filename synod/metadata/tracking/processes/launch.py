@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final
 
-from replica.ownership.process import process_age_s
+from replica.ownership.process import current_kernel, process_age_s
 from synod.metadata.model.arguments import as_int, storable_text
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.runs.lifecycle.records import Launch
@@ -53,7 +53,7 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
         restarts=restarts,
         explicit=explicit,
         distributed=distributed,
-        group=_group(environment),
+        group=_group(environment, has_ranks=explicit or distributed),
     )
 
 
@@ -69,20 +69,27 @@ def same_launch(own: Launch, other: Launch) -> bool:
     return own.name == other.name or (spans_steps and own.restarts == other.restarts)
 
 
+def is_identified(launch: Launch) -> bool:
+    """Return True if a variable or the caller says which launch a process belongs to."""
+    return bool(launch.name or launch.group)
+
+
 def process_age_ms() -> int:
     """Return how long this process has provably run; 0 if the system does not tell."""
     age_s = process_age_s()
     return 0 if math.isinf(age_s) else int(1000 * age_s)
 
 
-def _group(environment: Mapping[str, str]) -> dict[str, str]:
+def _group(environment: Mapping[str, str], *, has_ranks: bool) -> dict[str, str]:
     """Return `Launch.group`. One rank may know PyTorch's master as ``localhost``, and another by an IP address."""
     group = {"mpi": environment.get("PMIX_NAMESPACE", "") if _is_mpi(environment) else ""}
-    if _number(environment, "WORLD_SIZE") > 1:
+    if has_ranks:
         address = environment.get("MASTER_ADDR", "").lower()
         host = address.partition(".")[0]
         group["port"] = environment.get("MASTER_PORT", "")
-        if host not in {"localhost", "127", "0", "::1", "::"}:
+        if host in {"localhost", "127", "::1"}:  # every machine has that address, and the same ports
+            group["machine"] = current_kernel().boot_id
+        elif host not in {"0", "::"}:
             group |= {"address": address} if host.isdecimal() or ":" in host else {"host": host}
     return {name: storable_text(value) for name, value in group.items() if value}
 

@@ -43,6 +43,8 @@ def choose_attempt(
 
 
 def _fits(own: Attempt, stored: StoredAttempt) -> bool:
+    if own.spawner:
+        return stored.key == own.spawner
     has_other_step = own.step is not None and stored.step not in {None, own.step}
     return same_launch(own.launch, stored.launch) and (own.launch.unique or not has_other_step)
 

@@ -192,7 +192,7 @@ async def _may_be_earlier_launch(
     started later than this process. Any other has to renew its lease between two tries. A run without a lease has no
     live rank 0, and if this job reopens it, its own rank 0 is yet to come.
     """
-    if attempt.launch.unique:
+    if attempt.launch.unique or attempt.spawner:
         return False
     clock, age_ms = read_clock(), process_age_ms()
     is_younger = is_later(last.clock, clock.at(clock.time_ms - age_ms))

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import multiprocessing
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from replica.client.errors import Indefinite, Unavailable
-from replica.ownership.process import Liveness
+from replica.ownership.process import Liveness, current_kernel
 from synod.metadata.backend import Backend
 from synod.metadata.runs.attempts.key_lookup import find_target
 from synod.metadata.runs.lifecycle.records import Fork, Header
 from synod.metadata.tracking.processes.independent import resumes_by_id
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import logger
+from synod.metadata.tracking.spooling.log_liveness import recorded_writer
 from synod.metadata.tracking.spooling.spool import logs_in
 from synod.metadata.tracking.upload.recovery import SpooledRun, spooled_runs, upload_run
 
@@ -106,11 +111,25 @@ def find_live_spool(own: Header) -> tuple[Header, Path] | None:
     """Return the header and the directory of a live process on this host that has the run and the rank of ``own``."""
     for spooled, header in _spools(own):
         refs = header.id, header.attempt and header.attempt.run
-        same_rank = header.attempt is None or own.attempt is None or header.attempt.launch == own.attempt.launch
+        # A script may choose its rendezvous after it has started the run.
+        launches = [replace(each.launch, group={}) for each in (header.attempt, own.attempt) if each is not None]
+        same_rank = len(launches) < 2 or launches[0] == launches[1]
         is_alive = any(log.liveness() is Liveness.ALIVE for log in logs_in(spooled.directory))
         if header.url == own.url and own.ref in refs and same_rank and is_alive:
             return header, spooled.directory
     return None
+
+
+def find_spawner(own: Header) -> str:
+    """Return the key of the spool with which this process's parent owns the run of ``own``, or an empty string."""
+    parent, found = multiprocessing.parent_process(), []
+    pids = {os.getppid(), parent and parent.pid}  # they differ under a fork server
+    for spooled, header in _spools(own):
+        if header.attempt is not None and (header.url, header.attempt.run) == (own.url, own.ref):
+            logs = [log for log in logs_in(spooled.directory) if log.kind == "owner"]
+            writers = filter(None, (recorded_writer(log.path) for log in logs if log.liveness() is Liveness.ALIVE))
+            found += [header.key for writer in writers if writer.pid in pids and writer.kernel == current_kernel()]
+    return found[0] if len(found) == 1 else ""
 
 
 def _spools(own: Header) -> list[tuple[SpooledRun, Header]]:

@@ -80,5 +80,11 @@ def job(local_store, monkeypatch):
     assert not local_store.call(lambda store: check(store, prefix=job.prefix)).faults
 
 
+@pytest.fixture
+def alike_launches(monkeypatch):
+    """Identify this process's launches by a job of Slurm alone, so that they all have one name."""
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+
+
 def losses(job, run):
     return [point.value for point in job.md.metric(run, "loss")]

@@ -29,10 +29,10 @@ from synod.metadata.tracking.upload.recovery import spooled_runs
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import TIMEOUT_S
 from tests.unit.metadata.flaky import Flaky
-from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store, log, losses
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, alike_launches, job, local_store, log, losses
 from tests.unit.metadata.tracking.conftest import home
 
-__all__ = ["home", "job", "local_store"]
+__all__ = ["alike_launches", "home", "job", "local_store"]
 
 pytestmark = pytest.mark.heavy
 
@@ -153,6 +153,7 @@ def test_a_new_experiment_with_an_old_name_truncates_no_run_of_the_renamed_one(j
 
 
 @pytest.mark.parametrize("change", ["rename", "parent"])
+@pytest.mark.usefixtures("alike_launches")
 def test_an_early_rank_waits_for_the_new_run_that_its_rank_0_will_create(job, monkeypatch, change):
     def start(rank):
         parent = job.start(key=None) if change == "parent" else None
@@ -201,6 +202,7 @@ def test_a_child_prefers_the_parent_that_looks_like_its_own(job):
     assert [losses(job, child.id) for child in children[:2]] == [[1, 3, 3], [2, 2]]
 
 
+@pytest.mark.usefixtures("alike_launches")
 def test_offline_children_of_parents_without_keys_stay_apart_with_their_ranks(job, monkeypatch, tmp_path):
     for step in (0, 1):
         monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(step)))
@@ -272,6 +274,7 @@ def test_children_that_start_at_once_share_a_run_however_they_name_their_parent(
 
 
 @pytest.mark.parametrize("key", [None, 17])
+@pytest.mark.usefixtures("alike_launches")
 def test_a_copy_of_a_spool_does_not_bring_a_deleted_run_back(job, home, tmp_path, key):
     for rank in (0, 1) if key else (0,):
         log(job.start(key=key, rank=rank, params={"lr": 1}, offline=True), [1], f"rank{rank}").finish(PREEMPTED)
@@ -285,6 +288,7 @@ def test_a_copy_of_a_spool_does_not_bring_a_deleted_run_back(job, home, tmp_path
     assert spooled_runs([copy])
 
 
+@pytest.mark.usefixtures("alike_launches")
 def test_a_copy_of_a_spool_does_not_repeat_the_points_of_a_restored_run(job, home, tmp_path):
     log(job.start(key=None, offline=True), [1, 2]).finish(PREEMPTED)
     copy = shutil.copytree(home / "spool", tmp_path / "copy")
@@ -383,6 +387,7 @@ def test_racing_processes_make_one_run_with_one_owner(job):
 
 @pytest.mark.parametrize("named", [True, False], ids=["named attempts", "indistinguishable launches"])
 @pytest.mark.parametrize("by_id", [True, False], ids=["by id", "by key"])
+@pytest.mark.usefixtures("alike_launches")
 def test_ranks_join_their_own_attempt_and_stragglers_are_fenced(job, monkeypatch, named, by_id):
     first = {"attempt": "a" if named else None}
     stragglers = [log(job.start(rank=rank, **first), [1, 1, 1], f"rank{rank}") for rank in (0, 1)]
@@ -718,6 +723,7 @@ def test_a_rank_does_not_take_an_election_for_a_heartbeat_of_rank_0(job, monkeyp
         return replace(described, remaining_ms=described.ttl_ms)  # a new leader gives each lease its full time
 
     monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("MASTER_PORT", "29500")
     (first := job.start(step=0)).flush()
     describe_lease = AsyncStore.describe_lease
     monkeypatch.setattr(AsyncStore, "describe_lease", describe)

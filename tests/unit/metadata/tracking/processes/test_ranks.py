@@ -3,13 +3,14 @@
 import pytest
 
 from synod import Unavailable
-from synod.metadata import NotFound
+from synod.metadata import InvalidValue, NotFound
 from synod.metadata.tracking.processes import ranks
+from synod.metadata.tracking.upload.recovery import spooled_runs
 from tests.support.host_clocks import HOUR_MS
 from tests.unit.metadata.runs.attempts.clock_support import follow_advice, hosts
-from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store, log
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, alike_launches, job, local_store, log
 
-__all__ = ["hosts", "job", "local_store"]
+__all__ = ["alike_launches", "hosts", "job", "local_store"]
 
 pytestmark = pytest.mark.heavy
 
@@ -39,9 +40,36 @@ def early_rank(job, monkeypatch):
     return start
 
 
+@pytest.mark.parametrize("offline", [False, True])
+@pytest.mark.parametrize("variables", [{}, {"RANK": "1", "WORLD_SIZE": "2"}, {"OMPI_COMM_WORLD_RANK": "1"}], ids=str)
+def test_a_rank_whose_launch_nothing_identifies_is_refused(job, monkeypatch, variables, offline):
+    leader = job.start(rank=0)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    options = {} if variables else {"rank": 1}
+    with pytest.raises(InvalidValue, match=r"attempt=.*changes with each restart"):
+        job.start(offline=offline, **options)
+    assert [each.id for each in spooled_runs()] == [leader.id]
+    assert job.start(key=None, resume=leader.id, **options).id == leader.id
+
+
+def test_a_rank_does_not_join_a_group_on_the_loopback_address_of_another_machine(job, hosts, monkeypatch, early_rank):
+    monkeypatch.setenv("MASTER_ADDR", "localhost")
+    monkeypatch.setenv("MASTER_PORT", "1")
+    hosts.switch("a")
+    job.start(rank=0, step=0)
+    hosts.switch("b")
+    rank = early_rank(2, step=0)
+    assert not rank.id
+    job.start(rank=0, step=0)
+    rank.flush()
+    assert logged_by_ranks(job) == [[], [2]]
+
+
 @pytest.mark.parametrize(
     ("variable", "others"),
     [
+        ("MASTER_PORT", {}),
         ("MASTER_PORT", {"WORLD_SIZE": "2", "MASTER_ADDR": "node"}),
         ("MASTER_ADDR", {"WORLD_SIZE": "2", "MASTER_PORT": "1", "TORCHELASTIC_RUN_ID": "a", "GROUP_WORLD_SIZE": "2"}),
         ("PMIX_NAMESPACE", {"OMPI_COMM_WORLD_RANK": "0"}),
@@ -67,6 +95,7 @@ def test_ranks_may_spell_the_address_of_their_group_differently(job, monkeypatch
     assert early_rank(1).id == leader.id
 
 
+@pytest.mark.usefixtures("alike_launches")
 def test_a_rank_that_two_overlapping_launches_lack_spools_until_its_attempt_is_stated(job, early_rank):
     for _ in range(2):
         job.start(rank=0, step=0)
@@ -79,6 +108,7 @@ def test_a_rank_that_two_overlapping_launches_lack_spools_until_its_attempt_is_s
 
 
 @pytest.mark.parametrize("first", ["killed", "complete"])
+@pytest.mark.usefixtures("alike_launches")
 def test_a_rank_does_not_join_an_attempt_that_was_over_when_it_started(job, monkeypatch, early_rank, first):
     leader = job.start(rank=0, step=0)  # it renews its lease no more, as if it were killed
     if first == "complete":
@@ -89,6 +119,7 @@ def test_a_rank_does_not_join_an_attempt_that_was_over_when_it_started(job, monk
     assert not rank.id
 
 
+@pytest.mark.usefixtures("alike_launches")
 def test_a_spooled_rank_waits_for_the_attempt_with_its_step(job, hosts):
     spools = []
     for step in (0, 1):
@@ -102,6 +133,7 @@ def test_a_spooled_rank_waits_for_the_attempt_with_its_step(job, hosts):
     assert logged_by_ranks(job) == [[], [2]]
 
 
+@pytest.mark.usefixtures("alike_launches")
 def test_a_spooled_rank_is_not_placed_by_a_clock_that_may_be_wrong(job, hosts):
     leaders = hosts.switch("a")
     job.start(rank=0, step=0, offline=True).finish(PREEMPTED)
