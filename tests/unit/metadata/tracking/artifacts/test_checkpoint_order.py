@@ -61,6 +61,19 @@ def test_early_shards_of_one_rank_do_not_supersede_the_last_of_another(job, star
     assert not [each for each in files if each.startswith(("step-0", "step-1"))]
 
 
+def test_a_rank_whose_clock_is_ahead_does_not_supersede_the_last_model_of_another(job, start, tmp_path, monkeypatch):  # noqa: F811
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    ranks = [start(rank, rank=rank, attempt="first") for rank in range(2)]
+    for epoch, rank in enumerate([1, 1, 0, 0]):
+        with monkeypatch.context() as host:
+            host.setattr(recorder, "now_ms", lambda rank=rank: now_ms() + rank * HOUR_MS)
+            ranks[rank].log_model(weights, "net", properties={"epoch": epoch}, keep=1)
+    for run in ranks:
+        run.finish()
+    assert not job.sync(*(tmp_path / f"node-{rank}" for rank in range(2)))
+    assert {each.custom.get("epoch") for each in job.md.versions("net")} - {None} == {1, 3}
+
+
 def test_a_purged_version_of_a_late_attempt_does_not_count_as_a_later_one(job, start, tmp_path):  # noqa: F811
     (weights := tmp_path / "weights").write_bytes(b"weights")
     for attempt in range(3):
