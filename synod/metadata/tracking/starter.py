@@ -21,6 +21,7 @@ from synod.metadata.model.arguments import is_name_or_number
 from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.runs.attempts.creation import create_run, prepare_run
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import NO_FENCE
 from synod.metadata.runs.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
 from synod.metadata.runs.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
@@ -136,7 +137,10 @@ class RunStarter:
 
     async def take_over(self, rank: Participant) -> Owner | Participant:
         """Make a rank the owner of the run that it resumes, unless its rank 0 has come. Its earlier records follow."""
-        if not await is_alone(self._backend, rank.header):
+        try:
+            if not await is_alone(self._backend, rank.header):
+                return rank
+        except AttemptUnknown:  # it goes on spooling, and `synod md sync` asks
             return rank
         worker, owner = rank.worker(), await self._own(rank.header)
         if worker.terminated:

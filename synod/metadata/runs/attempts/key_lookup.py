@@ -7,7 +7,6 @@ import hashlib
 from functools import partial
 from typing import Final, NamedTuple
 
-from synod.metadata.assets.ordering import Stamp
 from synod.metadata.backend import Backend
 from synod.metadata.model import (
     COMPLETE,
@@ -15,6 +14,7 @@ from synod.metadata.model import (
     Execution,
 )
 from synod.metadata.runs.attempts.creation import find_parent
+from synod.metadata.runs.attempts.order import compare_starts
 from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts
 from synod.metadata.runs.lifecycle.experiments import read_former_names, read_named_experiment
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Header
@@ -46,6 +46,8 @@ class Target(NamedTuple):
     external_id: str = ""
     """Without a run: the external id under which to create it, if that differs from the header's."""
     warning: str = ""
+    rivals: tuple[AnyObject, ...] = ()
+    """For a rank: the runs with its key, under parents without one, that have an attempt of a launch like its own."""
 
 
 async def find_target(backend: Backend, header: Header, *, joining: bool = False, replay: bool = False) -> Target:
@@ -74,6 +76,7 @@ class _KeyLookup:
         self._backend, self._begin, self._attempt = backend, header.begin, header.attempt
         self._spool, self._revision, self._joining, self._replay = header.key, revision, joining, replay
         self._external_id, self._key = str(header.attempt.run), header.begin.tags.get(KEY_TAG)
+        self._rivals: tuple[AnyObject, ...] = ()
 
     async def find(self) -> Target:
         """Return the run that the key resumes, or else the external id for a new run. Writes nothing."""
@@ -101,7 +104,7 @@ class _KeyLookup:
         if run is None:
             external_id = await self._choose_external_id(family, parent)
             return Target(None, revision, external_id, self._explain_new(name, spared, runs))
-        return Target(run, revision, warning=self._explain_resumed(name, run, members, own))
+        return Target(run, revision, warning=self._explain_resumed(name, run, members, own), rivals=self._rivals)
 
     def _choose_own(self, runs: list[AnyObject], parent: int | None, parents: dict[int, list[int]]) -> AnyObject | None:
         """Return the first run that has the requested parent, or that has none if none was requested."""
@@ -175,18 +178,13 @@ class _KeyLookup:
             keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
             keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
             runs = [run for run in runs if not parents[run.id] or keyed.isdisjoint([parent, *parents[run.id]])]
-        if self._joining and (joined := await self._choose_launch(runs)):
-            return joined
+        if self._joining:
+            self._rivals = tuple([run for run in runs if await self._find_attempts(run)])
+            if self._rivals:  # a live rank joins the newest only if that is running; a spool is compared with all
+                return self._rivals[0]
         if starts_over or not runs:
             return None
         return await self._choose_alike(parent, runs, parents)
-
-    async def _choose_launch(self, runs: list[AnyObject]) -> AnyObject | None:
-        """Return the newest run with an attempt of a rank's launch; for a spool, the one that is nearest in time."""
-        found = [(each.time_ms, run) for run in runs for each in await self._find_attempts(run)]
-        if self._replay:
-            found.sort(key=lambda pair: abs(pair[0] - self._attempt.time_ms))
-        return found[0][1] if found else None
 
     async def _choose_alike(
         self, parent: int, runs: list[AnyObject], parents: dict[int, list[int]]
@@ -207,9 +205,17 @@ class _KeyLookup:
         return next(alike, None if step is None else only)
 
     async def _lacks_beginning(self, run: AnyObject) -> bool:
-        """Return True if a run begins with a later attempt from a checkpoint, which would have resumed this one."""
-        attempts = await read_attempts(self._backend, run.id, self._revision)
-        return bool(attempts and attempts[0].step) and attempts[0].order > Stamp(self._attempt.time_ms, self._spool)
+        """Return True if a run begins from a checkpoint, with an attempt that provably started after this one."""
+        attempts, own = await read_attempts(self._backend, run.id, self._revision), self._attempt
+        record = StoredAttempt(
+            key=self._spool,
+            launch=own.launch,
+            time_ms=own.time_ms,
+            step=own.step,
+            clock=own.clock,
+            predecessors=own.predecessors,
+        )
+        return bool(attempts and attempts[0].step) and compare_starts(record, attempts[0]) < 0
 
     async def _choose_external_id(self, family: list[AnyObject], parent: int | None) -> str:
         """Return an unused external id. Processes of one job choose the same one, so only one creates the run."""

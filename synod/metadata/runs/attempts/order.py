@@ -5,10 +5,9 @@ An attempt that has been connected since its start is the newest. For any other,
 1. A launcher has counted its restarts.
 2. One attempt has seen the other, in their spool directory or in its checkpoint.
 3. Their `ClockReading`s are of one boot, or of synchronized clocks.
-4. One resumes at a step beyond the first of the other, no earlier attempt has reached that step, and the wall clocks
-   agree. Steps alone are not enough, because a job may go back to an older checkpoint, or start over.
 
-If more than one place remains, nothing is written, and the user states the place.
+Steps prove nothing, because a job may go back to an older checkpoint, or start over. If more than one place remains,
+nothing is written, and the user states the place.
 """
 
 from __future__ import annotations
@@ -19,11 +18,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.client.errors import Unavailable
-from synod.metadata.backend import Backend
-from synod.metadata.metrics.names import is_system_metric
 from synod.metadata.model.clocks import is_later
 from synod.metadata.model.errors import WrongState
-from synod.metadata.runs.attempts.history import RunHistory
 from synod.metadata.runs.attempts.records import CREATOR, StoredAttempt, in_order, restarts_since
 
 GAP_MS: Final = 1024
@@ -41,7 +37,7 @@ class AttemptUnknown(Unavailable):
         return cls(f"by what was recorded, this spool {verb} attempt {choices} of run {run}, so nothing was uploaded")
 
 
-def _compare(new: StoredAttempt, other: StoredAttempt) -> int:
+def compare_starts(new: StoredAttempt, other: StoredAttempt) -> int:
     """Return a positive number if ``new`` has provably started later, a negative one if earlier, and else 0."""
     if other.key == CREATOR:  # only the id of an existing run resumes one without a key
         return 1
@@ -54,62 +50,27 @@ def _compare(new: StoredAttempt, other: StoredAttempt) -> int:
 
 def _find_possible_positions(new: StoredAttempt, attempts: Sequence[StoredAttempt]) -> range:
     """Return the positions after the last attempt that is provably earlier, up to the first that is provably later."""
-    signs = [_compare(new, other) for other in attempts]
+    signs = [compare_starts(new, other) for other in attempts]
     first = max((at + 1 for at, sign in enumerate(signs) if sign > 0), default=0)
     last = next((at for at in range(first, len(signs)) if signs[at] < 0), len(signs))
     return range(first, last + 1)
 
 
-async def find_position(
-    backend: Backend, run: int, new: StoredAttempt, attempts: Sequence[StoredAttempt], *, connected: bool, stated: int
+def find_position(
+    run: int, new: StoredAttempt, attempts: Sequence[StoredAttempt], *, connected: bool, stated: int
 ) -> int:
     """Return how many of a run's attempts precede a new one. Raises `AttemptUnknown`.
 
-    ``stated`` is the number that the user has given the new one, or 0. It overrules only the steps.
+    ``stated`` is the number that the user has given the new one, or 0. It overrules no fact.
     """
     if connected:
         earlier = (at + 1 for at, other in enumerate(attempts) if restarts_since(new.launch, other.launch) >= 0)
         return max(earlier, default=0)
     possible = _find_possible_positions(new, attempts)
-    if stated:
-        found = [stated - 1] if stated - 1 in possible else []
-    else:
-        found = [at for at in possible if await _steps_confirm(backend, run, new, attempts, at, possible=possible)]
+    found = [at for at in possible if stated in {0, at + 1}]
     if len(found) != 1:
         raise AttemptUnknown.of(run, [at + 1 for at in possible], "becomes")
     return found[0]
-
-
-async def _steps_confirm(
-    backend: Backend, run: int, new: StoredAttempt, attempts: Sequence[StoredAttempt], at: int, *, possible: range
-) -> bool:
-    """Return True if fact 4 puts an attempt at a position, as far as the other facts leave that open."""
-    if at > possible[0] and not await _continues(backend, run, new, attempts[at - 1], rivals=attempts[: at - 1]):
-        return False
-    return at == possible[-1] or await _continues(backend, run, attempts[at], new, rivals=attempts[:at])
-
-
-async def _continues(
-    backend: Backend, run: int, later: StoredAttempt, earlier: StoredAttempt, *, rivals: Sequence[StoredAttempt]
-) -> bool:
-    """Return True if an attempt's checkpoint can be another's, and cannot be that of one of the ``rivals`` before."""
-    first_step = earlier.first_step if earlier.step is None else earlier.step
-    if first_step is None and not rivals:
-        first_step = 0
-    if later.step is None or first_step is None or later.step <= first_step or _wall_ms(later) < _wall_ms(earlier):
-        return False
-    if not rivals:
-        return True
-    history, ids = await RunHistory.read(backend, run, await backend.db.revision()), {each.id for each in rivals}
-    for name in await history.names():
-        entries = [] if is_system_metric(name) else await history.entries(name) + history.late.entries(name)
-        if any(attempt in ids and point.step >= later.step - 1 for point, attempt, _ in entries):
-            return False
-    return True
-
-
-def _wall_ms(attempt: StoredAttempt) -> int:
-    return attempt.time_ms if attempt.clock is None else attempt.clock.time_ms
 
 
 def place(new: StoredAttempt, attempts: Sequence[StoredAttempt], position: int) -> StoredAttempt:

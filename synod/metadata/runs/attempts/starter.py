@@ -206,7 +206,7 @@ class AttemptStarter:
         fallback, requested = self._fallback, self._attempt.run
         while True:
             # A header that has an id is being moved to a restored store, and names its run exactly.
-            run, revision, external_id, warning = (
+            run, revision, external_id, warning, _ = (
                 Target(*await find_run(self._backend, self._attempt.run))
                 if self._header.id
                 else await find_target(self._backend, self._header, replay=self._is_replay)
@@ -271,7 +271,7 @@ class AttemptStarter:
         if any(attempt.key == self._record.key for attempt in attempts):
             return ""
         try:
-            position = await self._find_position(identity, attempts)
+            position = self._find_position(identity, attempts)
         except AttemptUnknown:
             if may_be_branch(fork) and not self._stated:
                 return MAY_HAVE_GONE_ON
@@ -283,10 +283,8 @@ class AttemptStarter:
             return await describe_branch(self._backend, fork, identity, self._record, attempts, position=position)
         return obstacle
 
-    async def _find_position(self, identity: int, attempts: list[StoredAttempt]) -> int:
-        return await find_position(
-            self._backend, identity, self._record, attempts, connected=self._connected, stated=self._stated
-        )
+    def _find_position(self, identity: int, attempts: list[StoredAttempt]) -> int:
+        return find_position(identity, self._record, attempts, connected=self._connected, stated=self._stated)
 
     async def _find_state_obstacle(
         self, fork: Fork, identity: int, attempts: list[StoredAttempt], position: int
@@ -330,7 +328,7 @@ class AttemptStarter:
         if own is not None:
             is_unstarted = (own.fence is None or own.imported) and own is attempts[-1]
             return (await self.resume(identity, attempts))[1] if is_unstarted else own
-        position = await self._find_position(identity, attempts)
+        position = self._find_position(identity, attempts)
         if position == len(attempts):
             return (await self.resume(identity, attempts))[1]
         first_step = self._attempt.step if self._attempt.first_step is None else self._attempt.first_step

@@ -11,13 +11,15 @@ from typing import Any
 
 from synod.metadata.backend import Backend
 from synod.metadata.model import RUNNING, Execution
+from synod.metadata.model.clocks import lead_ms
 from synod.metadata.model.errors import RunLost
 from synod.metadata.objects.params import batches, write_params
 from synod.metadata.runs.attempts.creation import prepare_run
 from synod.metadata.runs.attempts.key_lookup import find_target
-from synod.metadata.runs.attempts.records import CREATOR, read_attempts
+from synod.metadata.runs.attempts.order import AttemptUnknown
+from synod.metadata.runs.attempts.records import CREATOR, StoredAttempt, read_attempts
 from synod.metadata.runs.attempts.starter import AttemptStarter
-from synod.metadata.runs.lifecycle.records import Header
+from synod.metadata.runs.lifecycle.records import Attempt, Header
 from synod.metadata.runs.lifecycle.states import end_run, read_owned_run, require_owned_run
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.processes import ranks
@@ -33,25 +35,48 @@ def resumes_by_id(header: Header) -> bool:
     return header.attempt is not None and isinstance(header.attempt.run, int) and not header.attempt.launch.explicit
 
 
-async def is_alone(backend: Backend, header: Header) -> bool:
-    """Return True for a rank that has not joined its run, and has no attempt to join or to wait for."""
+async def is_alone(backend: Backend, header: Header, stated: int = 0) -> bool:
+    """Return True for a rank that has not joined its run, and has no attempt to join or to wait for.
+
+    Raises `AttemptUnknown` if it may either join an attempt or follow it, and ``stated`` does not say which.
+    """
     attempt = header.attempt
     if header.id or attempt is None or not attempt.launch.rank:
         return False
     run, revision, *_ = await find_target(backend, header, joining=True)
-    attempts = [] if run is None else await read_attempts(backend, run.id, revision)
-    for stored in (each for each in attempts if not each.imported and each.key != CREATOR):
-        shares_launch = same_launch(attempt.launch, stored.launch) and stored.launch.rank != attempt.launch.rank
-        if isinstance(attempt.run, str):
-            if shares_launch or not stored.launch.rank:  # a key that a rank 0 has ever used is not a task's own
-                return False
-        elif shares_launch:
-            # Launches may look alike. A peer starts with this rank; a predecessor has first waited for rank 0.
-            margin_ms = 1000 * ranks.JOIN_TIMEOUT_S if stored.launch.rank else 0
-            is_live = stored is attempts[-1] and isinstance(run, Execution) and run.state == RUNNING
-            if attempt.launch.unique or is_live or stored.time_ms > attempt.time_ms - margin_ms:
-                return False
-    return True
+    if run is None:
+        return True
+    attempts = await read_attempts(backend, run.id, revision)
+    started = [each for each in attempts if not each.imported and each.key != CREATOR]
+    alike = [
+        each for each in started if same_launch(attempt.launch, each.launch) and each.launch.rank != attempt.launch.rank
+    ]
+    if isinstance(attempt.run, str):  # a key that a rank 0 has ever used is not a task's own
+        return not alike and all(each.launch.rank for each in started)
+    is_live = isinstance(run, Execution) and run.state == RUNNING and attempts[-1:] == alike[-1:]
+    if alike and (attempt.launch.unique or is_live):
+        return False
+    verdicts = {attempts.index(each) + 1: _is_predecessor(each, attempt) for each in alike}
+    if False in verdicts.values():
+        return False
+    doubtful = [number for number, verdict in verdicts.items() if verdict is None]
+    if not doubtful or any(each.key == header.key for each in attempts):
+        return True
+    if not stated:
+        raise AttemptUnknown.of(run.id, [*doubtful, doubtful[-1] + 1], "is part of")
+    return stated not in doubtful
+
+
+def _is_predecessor(stored: StoredAttempt, own: Attempt) -> bool | None:
+    """Return whether an attempt of a launch that looks like a rank's own is an earlier one; None if that is unknown.
+
+    A peer starts with this rank. A predecessor has started before it, and has first waited for rank 0.
+    """
+    margin_ms = 1000 * ranks.JOIN_TIMEOUT_S if stored.launch.rank else 0
+    lead = lead_ms(own.clock, stored.clock)
+    if lead is None or abs(lead[0] - margin_ms) < lead[1]:
+        return None
+    return lead[0] >= margin_ms
 
 
 async def replay_attempt(backend: Backend, header: Header, stated: int) -> None:

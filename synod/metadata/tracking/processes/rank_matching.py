@@ -1,4 +1,4 @@
-"""Which of a run's attempts is that of a rank's launch. No I/O.
+"""Which attempt is that of a rank's launch. No I/O.
 
 A launch with a unique name has one attempt, or several in a row. Where launches may look alike, the rank must also
 agree with the attempt on the step, and takes none if a second attempt fits as well.
@@ -6,7 +6,7 @@ agree with the attempt on the step, and takes none if a second attempt fits as w
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
 
 from synod.metadata.model.clocks import lead_ms
@@ -40,6 +40,28 @@ def choose_attempt(
     if len(possible) > 1:
         raise AttemptUnknown.of(run, [attempts.index(each) + 1 for each in possible], "belongs to")
     return possible[0]
+
+
+def choose_run(
+    own: Attempt, attempts: Mapping[int, Sequence[StoredAttempt]], *, claimed: Collection[str], stated: int
+) -> tuple[int, int] | None:
+    """Return the run that a spooled rank belongs to, and the number of its attempt or 0; None if no attempt fits.
+
+    ``attempts`` has those of each run that its rank 0 may have gone to. If the rank may belong to several runs,
+    ``stated`` is a number from the list in the `AttemptUnknown` that is raised without it.
+    """
+    places = {each.key: (run, number) for run in sorted(attempts) for number, each in enumerate(attempts[run], 1)}
+    matches = [each for listed in attempts.values() for each in listed if each.key not in claimed and _fits(own, each)]
+    matches = [each for each in matches if each.launch.name == own.launch.name] or matches
+    if not matches:
+        return None
+    possible = sorted(places[each.key] for each in _find_nearest(own, matches))
+    if len({run for run, _ in possible}) == 1:
+        return possible[0][0], stated
+    if 0 < stated <= len(possible):
+        return possible[stated - 1]
+    choices = ", or ".join(f"{at} for attempt {number} of run {run}" for at, (run, number) in enumerate(possible, 1))
+    raise AttemptUnknown(f"this spool may belong to several runs, so nothing was uploaded. NUMBER is {choices}")
 
 
 def _fits(own: Attempt, stored: StoredAttempt) -> bool:

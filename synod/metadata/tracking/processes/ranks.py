@@ -15,12 +15,12 @@ from typing import Final
 from replica.client.errors import Indefinite, LeaseUnknown, Overloaded, StorageFull, Unavailable
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.model import COMPLETE, RUNNING, Execution
+from synod.metadata.model import COMPLETE, RUNNING, AnyObject, Execution
 from synod.metadata.model.clocks import is_later, read_clock
 from synod.metadata.model.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
 from synod.metadata.runs.attempts.creation import record_spool
 from synod.metadata.runs.attempts.forks import read_forks
-from synod.metadata.runs.attempts.key_lookup import find_run, find_target
+from synod.metadata.runs.attempts.key_lookup import Target, find_run, find_target
 from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import StoredAttempt, read_attempts, restarts_since
 from synod.metadata.runs.attempts.resume import already_complete
@@ -28,7 +28,7 @@ from synod.metadata.runs.attempts.starter import bind_header
 from synod.metadata.runs.lifecycle.records import KEY_TAG, Attempt, Header
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.tracking.processes.launch import process_age_ms, same_launch
-from synod.metadata.tracking.processes.rank_matching import choose_attempt
+from synod.metadata.tracking.processes.rank_matching import choose_attempt, choose_run
 from synod.metadata.tracking.settings import logger
 
 RANK_TAG: Final = "synod.rank"
@@ -121,13 +121,12 @@ async def join_attempt(
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
     )
-    run, revision, *_ = await find_target(backend, header, joining=True, replay=replay)
+    target = await find_target(backend, header, joining=True, replay=replay)
+    run, stated = await _find_run_of_spool(backend, header, target, stated) if replay else (target.run, stated)
     if run is None:
         raise not_started
     if not isinstance(run, Execution):
         raise InvalidValue(f"{run.label} is not an execution")
-    if replay:
-        run = await _follow_fork(backend, header, run, revision)
     prefix, claim_key = backend.keys.rank_claims(run.id, rank), partial(backend.keys.rank_claim, run.id, rank)
 
     async def claim(txn: TransactionBuilder) -> StoredAttempt:
@@ -166,21 +165,28 @@ async def join_attempt(
     return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
 
 
-async def _follow_fork(backend: Backend, header: Header, source: Execution, revision: int) -> Execution:
-    """Return the run that a spooled rank's rank 0 went to, which may have had to fork the run of their key."""
-    attempt = header.attempt
+async def _find_run_of_spool(
+    backend: Backend, header: Header, target: Target, stated: int
+) -> tuple[AnyObject | None, int]:
+    """Return the run that a spooled rank's rank 0 went to, and the stated number of its attempt there, or 0.
+
+    Rank 0 may have had to fork the run of their key, or have had another parent. Raises `AttemptUnknown`.
+    """
+    attempt, revision, keys = header.attempt, target.revision, backend.keys
     assert attempt is not None
-    if not isinstance(attempt.run, str) or await backend.db.get_key(backend.keys.spool(header.key), revision):
-        return source
-    forks = await backend.reader.objects_at(list(await read_forks(backend, [source], revision)), revision)
-    distances = [
-        (abs(stored.time_ms - attempt.time_ms), run)
-        for run in (source, *forks)
-        if forks and isinstance(run, Execution)
-        for stored in await read_attempts(backend, run.id, revision)
-        if same_launch(attempt.launch, stored.launch)
-    ]
-    return min(distances, key=lambda pair: pair[0], default=(0, source))[1]
+    if target.run is None or isinstance(attempt.run, int) or await backend.db.get_key(keys.spool(header.key), revision):
+        return target.run, stated
+    sources = [run for run in target.rivals or [target.run] if isinstance(run, Execution)]
+    forks = await backend.reader.objects_at(list(await read_forks(backend, sources, revision)), revision)
+    runs = {run.id: run for run in (*sources, *forks) if isinstance(run, Execution)}
+    if len(runs) < 2:
+        return target.run, stated
+    attempts = {run: await read_attempts(backend, run, revision) for run in runs}
+    claims = {each.key: keys.rank_claim(run, attempt.launch.rank, each.key) for run in runs for each in attempts[run]}
+    items = await backend.db.fetch_all(list(claims.values()), revision)
+    claimed = {key for key, item in zip(claims, items, strict=True) if item is not None}
+    chosen = choose_run(attempt, attempts, claimed=claimed, stated=stated)
+    return (target.run, stated) if chosen is None else (runs[chosen[0]], chosen[1])
 
 
 async def _may_be_earlier_launch(

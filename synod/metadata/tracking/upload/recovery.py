@@ -223,17 +223,19 @@ async def upload_run(
             return
         attempt = run.header.attempt
         async with nullcontext() if attempt is None else sync_lock(backend.db, attempt.run, on_transfer):
-            alone = on_success == "uploaded" and await is_alone(backend, run.header)
-            if alone and (independent or resumes_by_id(run.header)):
+            may_start = independent or resumes_by_id(run.header)
+            with nullcontext() if may_start else suppress(AttemptUnknown):  # it then only chooses the advice
+                alone = on_success == "uploaded" and await is_alone(backend, run.header, attempt_number)
+            if alone and may_start:
                 await replay_attempt(backend, run.header, attempt_number)
             complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
         found = await backend.reader.get(uploader.header.id)
         run.state = found.state if isinstance(found, Execution) else ""
         run.status = on_success if all(complete) else "failed"
     except AttemptUnknown as error:
-        options = "--independent " * (alone and independent) + "--attempt NUMBER"
+        options = "--independent " * independent + "--attempt NUMBER"
         run.problems.append(
-            f"{error.reason}. Compare `synod md attempts`, and state which: "
+            f"{error.reason}. `synod md attempts RUN` lists the attempts, from 1 for the oldest. Then state which: "
             f"synod md sync {options} {shlex.quote(str(run.directory))}"
         )
     except (Unavailable, Indefinite):

@@ -8,7 +8,7 @@ import pytest
 from synod.metadata.tracking.upload import flusher
 from tests.support.host_clocks import HOUR_MS
 from tests.unit.metadata.runs.attempts.clock_support import follow_advice, hosts
-from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store, log
+from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store, log, losses
 
 __all__ = ["hosts", "job", "local_store"]
 
@@ -51,7 +51,7 @@ def test_sync_refuses_an_order_that_only_clocks_suggest_until_it_is_stated(job, 
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))), ids=str)
-@pytest.mark.parametrize("fact", ["time service", "steps", "restart count"])
+@pytest.mark.parametrize("fact", ["time service", "restart count"])
 def test_a_requeued_job_on_several_hosts_needs_no_statement(job, hosts, monkeypatch, order, fact):
     spools = []
     for number in range(3):
@@ -60,20 +60,32 @@ def test_a_requeued_job_on_several_hosts_needs_no_statement(job, hosts, monkeypa
         if is_counted:
             monkeypatch.setenv("SLURM_JOB_ID", "7")
             monkeypatch.setenv("SLURM_RESTART_COUNT", str(number))
-        spools.append(train(job, [number] * 3, 2 * number if fact == "steps" else 0))
+        spools.append(train(job, [number] * 3))
     assert [job.sync(spools[index]) for index in order] == [[], [], []]
-    assert job.values() == ([0, 0, 1, 1, 2, 2, 2] if fact == "steps" else [2, 2, 2])
+    assert job.values() == [2, 2, 2]
 
 
-def test_steps_do_not_order_two_attempts_that_may_both_come_from_the_first(job, hosts):
-    spools = []
-    for host, ahead_ms, step, values in [("a", 0, 0, [1] * 5), ("b", HOUR_MS, 4, [2]), ("c", 0, 2, [3] * 3)]:
-        hosts.switch(host, ahead_ms=ahead_ms)
-        spools.append(train(job, values, step))
-    assert job.sync(spools[0]) == job.sync(spools[1]) == []
-    (problem,) = job.sync(spools[2])
-    assert follow_advice(problem, 3).exit_code == 0
-    assert job.values() == [1, 1, 3, 3, 3]
+@BOTH_ORDERS
+def test_steps_do_not_order_a_job_that_went_back_on_a_clock_that_is_behind(job, hosts, order):
+    hosts.switch("a")
+    spools = [train(job, [1, 1], 2)]
+    hosts.switch("b", ahead_ms=-HOUR_MS)
+    spools.append(train(job, [2, 2, 2]))
+    assert job.sync(spools[order[0]]) == []
+    (problem,) = job.sync(spools[order[1]])
+    assert follow_advice(problem, order[1] + 1).exit_code == 0
+    assert job.values() == [2, 2, 2]
+
+
+@pytest.mark.parametrize("host", ["a", "b"])
+def test_a_later_job_on_a_clock_that_is_behind_is_not_the_beginning_of_a_child(job, hosts, host):
+    hosts.switch("a")
+    with job.start(key=None) as parent:
+        child = log(job.start(parent=parent, step=1), [1, 1])
+        child.finish(PREEMPTED)
+    hosts.switch(host, ahead_ms=-HOUR_MS, spool="later")
+    assert job.sync(train(job, [2, 2])) == []
+    assert (losses(job, child.id), len(job.md.attempts(child.id))) == ([1, 1], 1)
 
 
 def test_attempts_fit_between_two_whose_clocks_were_overruled(job, hosts):

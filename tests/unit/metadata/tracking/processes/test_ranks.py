@@ -3,6 +3,7 @@
 import pytest
 
 from synod import Unavailable
+from synod.integrations.trainer_run import TrainerRun
 from synod.metadata import InvalidValue, NotFound
 from synod.metadata.tracking.processes import ranks
 from synod.metadata.tracking.upload.recovery import spooled_runs
@@ -123,7 +124,7 @@ def test_a_rank_does_not_join_an_attempt_that_was_over_when_it_started(job, monk
 def test_a_spooled_rank_waits_for_the_attempt_with_its_step(job, hosts):
     spools = []
     for step in (0, 1):
-        spools.append(hosts.switch(f"leader-{step}"))
+        spools.append(hosts.switch("leader", spool=f"leader-{step}"))
         job.start(rank=0, step=step, offline=True).finish(PREEMPTED)
     spool = hosts.switch("worker")
     log(job.start(rank=1, step=1, offline=True), [2], "own").finish()
@@ -145,3 +146,74 @@ def test_a_spooled_rank_is_not_placed_by_a_clock_that_may_be_wrong(job, hosts):
     (problem,) = job.sync(spool)
     assert follow_advice(problem, 1).exit_code == 0
     assert logged_by_ranks(job) == [[1], []]
+
+
+def own_values(job, runs):
+    return [
+        [point.value for point in job.md.metric(run, "own")] if "own" in job.md.metric_names(run) else []
+        for run in runs
+    ]
+
+
+@pytest.mark.usefixtures("alike_launches")
+def test_no_wrong_clock_chooses_among_the_children_of_parents_without_keys(job, hosts):
+    children = []
+    for name in ("first", "second"):
+        hosts.switch("a")
+        with job.start(name=name, key=None) as parent:
+            children.append(job.start(parent=parent, step=0))
+            children[-1].finish(PREEMPTED)
+        if name == "first":
+            spool = hosts.switch("b", ahead_ms=HOUR_MS)
+            log(job.start(rank=1, step=0, offline=True), [1], "own").finish()
+    (problem,) = job.sync(spool)
+    assert f"1 for attempt 1 of run {children[0].id}" in problem
+    assert follow_advice(problem, 3).exit_code != 0
+    assert follow_advice(problem, 1).exit_code == 0
+    assert own_values(job, [each.id for each in children]) == [[1], []]
+
+
+@pytest.mark.usefixtures("alike_launches")
+@pytest.mark.parametrize("host", ["a", "b"])
+def test_no_wrong_clock_chooses_between_a_run_and_its_fork(job, hosts, host):
+    def new_tracker(**options):
+        return TrainerRun(None, None, {"endpoints": job.store.url, "prefix": job.prefix} | options)
+
+    hosts.switch("a")
+    (source := new_tracker()).begin_training(0)
+    source.log_metrics({"loss": 1}, 0)
+    source.end_training()
+    source.finish()
+    leaders = hosts.switch("a", spool="leader")
+    (leader := new_tracker(offline=True)).select(source.identity, resumes=True)
+    leader.begin_training(1)
+    spool = hosts.switch(host, ahead_ms=-HOUR_MS, spool="worker")
+    worker = new_tracker(offline=True)
+    worker.rank, worker.identity = 1, leader.identity
+    log(worker.run, [1], "own")
+    worker.finish()
+    leader.finish(PREEMPTED)
+    assert job.sync(leaders) == []
+    problems = job.sync(spool)
+    if host == "b":
+        assert follow_advice(problems[0], 2).exit_code == 0
+    assert own_values(job, [source.run.id, *job.md.forks(source.run.id)]) == [[], [1]]
+
+
+@pytest.mark.parametrize(("number", "expected"), [(2, ([1, 1], [[], [2]])), (3, ([], [[], [], [2]]))])
+def test_a_clock_that_is_ahead_does_not_make_a_rank_resume_over_its_rank_0(job, hosts, monkeypatch, number, expected):
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("MASTER_PORT", "1")
+    hosts.switch("a")
+    job.start(step=0).finish(PREEMPTED)
+    options = {"key": None, "resume": job.run.id, "step": 0}
+    log(job.start(**options), [1, 1]).finish(PREEMPTED)
+    spool = hosts.switch("b", ahead_ms=HOUR_MS)
+    monkeypatch.setenv("RANK", "1")
+    log(job.start(exit_timeout_s=0.01, **options), [2], "own").finish(PREEMPTED)
+    assert job.values() == [1, 1]
+    (problem,) = job.sync(spool)
+    assert follow_advice(problem, number).exit_code == 0
+    losses = job.values() if "loss" in job.md.metric_names(job.run) else []
+    assert (losses, logged_by_ranks(job)) == expected
