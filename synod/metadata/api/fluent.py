@@ -29,6 +29,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.metrics.points import validate_step
 from synod.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
 from synod.metadata.model.arguments import as_text, path_to_text, run_id_of
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue, RunLost
 from synod.metadata.objects.properties import validate_name
 from synod.metadata.objects.tags import GivenTags
@@ -48,7 +49,7 @@ from synod.metadata.tracking.manager import TTL_S
 from synod.metadata.tracking.processes.child_exit import at_child_exit
 from synod.metadata.tracking.processes.exit_status import is_in_exit_handler
 from synod.metadata.tracking.processes.failures import UnknownOutcome
-from synod.metadata.tracking.processes.launch import detect_launch, validate_label
+from synod.metadata.tracking.processes.launch import detect_launch, process_age_ms, validate_label
 from synod.metadata.tracking.processes.open_runs import OPEN_RUNS
 from synod.metadata.tracking.processes.ranks import RANK_TAG
 from synod.metadata.tracking.processes.uncaught import LAST_STATEMENT
@@ -155,6 +156,7 @@ def start_run(
         rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
             from the environment of torchrun, Slurm or Open MPI.
         attempt: a name that all ranks share and that changes with each restart; by default from that environment.
+            If that identifies no launch, a rank above 0 with ``key`` needs it, unless rank 0 has spawned that rank.
         reopen: resume the run even if it is complete.
         endpoints: as for `connect`.
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or the store's root.
@@ -199,6 +201,8 @@ def start_run(
             reopen=bool(reopen),
             has_params=bool(run_params),
             names_default=experiment == DEFAULT_EXPERIMENT,
+            clock=read_clock(),
+            process_age_ms=process_age_ms() if launch.rank else 0,
         )
     elif launch.rank or launch.distributed:
         run_tags[RANK_TAG] = str(launch.rank)

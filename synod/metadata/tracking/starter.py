@@ -18,8 +18,10 @@ from replica.client.errors import LeaseUnknown, SynodError
 from synod.metadata.backend import Backend
 from synod.metadata.model import Execution, now_ms
 from synod.metadata.model.arguments import is_name_or_number
+from synod.metadata.model.clocks import read_clock
 from synod.metadata.model.errors import InvalidValue, NotFound
 from synod.metadata.runs.attempts.creation import create_run, prepare_run
+from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import NO_FENCE
 from synod.metadata.runs.attempts.starter import AttemptStarter, Predecessor, bind_run, describe_run
 from synod.metadata.runs.lifecycle.records import ATTEMPT_FORMAT, KEY_TAG, Attempt, Begin, Header, Launch
@@ -28,12 +30,13 @@ from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.tracking.capture.system_metrics import SystemMonitor
 from synod.metadata.tracking.processes.heartbeat import Heartbeat
 from synod.metadata.tracking.processes.independent import is_alone
+from synod.metadata.tracking.processes.launch import is_identified
 from synod.metadata.tracking.processes.owner import Owner
 from synod.metadata.tracking.processes.ranks import is_worker, wait_to_join
 from synod.metadata.tracking.processes.worker import Participant, RunHandle
 from synod.metadata.tracking.recorder import RunConfig
 from synod.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S
-from synod.metadata.tracking.upload.handover import find_live_spool, recover_attempts
+from synod.metadata.tracking.upload.handover import find_live_spool, find_predecessors, find_spawner, recover_attempts
 
 
 class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,7 +91,7 @@ class RunStarter:
             handle = RunHandle(found[0], spec.config, socket.gethostname(), str(found[1]))
             role = Participant(handle, await self._try_read(handle.header))
         elif attempt is not None and await is_worker(backend, attempt):
-            role = await self._join(header)
+            role = await self._join(_identify_launch(header, attempt))
         else:
             role = await self._own(header)
         if (attempt := role.header.attempt) is None:
@@ -134,7 +137,10 @@ class RunStarter:
 
     async def take_over(self, rank: Participant) -> Owner | Participant:
         """Make a rank the owner of the run that it resumes, unless its rank 0 has come. Its earlier records follow."""
-        if not await is_alone(self._backend, rank.header):
+        try:
+            if not await is_alone(self._backend, rank.header):
+                return rank
+        except AttemptUnknown:  # it goes on spooling, and `synod md sync` asks
             return rank
         worker, owner = rank.worker(), await self._own(rank.header)
         if worker.terminated:
@@ -151,6 +157,9 @@ class RunStarter:
 
     async def _own(self, header: Header) -> Owner:
         spec, heartbeat = self._spec, self._heartbeat
+        if spec.deferrable and header.attempt is not None:
+            predecessors = find_predecessors(header, self._begin.fork)
+            header = replace(header, attempt=replace(header.attempt, predecessors=predecessors))
         if spec.deferrable:
             header = replace(header, begin=replace(self._begin, time_ms=now_ms()))
         else:
@@ -211,15 +220,35 @@ class RunStarter:
             await recover_attempts(backend, replace(header, id=self._resumed), spec.config.storage_options)
             lease = await prepare_run(backend, self._heartbeat.grant)
             resume = Attempt(
-                run=self._resumed, launch=Launch(name=header.key), time_ms=now_ms(), step=spec.step, reopen=spec.reopen
+                run=self._resumed,
+                launch=Launch(name=header.key),
+                time_ms=now_ms(),
+                step=spec.step,
+                reopen=spec.reopen,
+                clock=read_clock(),
             )
             starter = AttemptStarter(backend, replace(header, attempt=resume), lease, connected=True)
             (run, fence, contexts), started = await starter.resume(self._resumed)
             self._begin, self._first_step = describe_run(run, contexts), started.first_step or 0
             self._predecessor = starter.predecessor
-            header = replace(header, resume=replace(resume, first_step=started.first_step), resume_turn=fence)
+            assert starter.predecessor is not None
+            resume = replace(resume, first_step=started.first_step, predecessors={starter.predecessor.key: False})
+            header = replace(header, resume=resume, resume_turn=fence)
         self._execution = run
         return bind_run(backend, replace(header, begin=self._begin), run, turn=fence)
+
+
+def _identify_launch(header: Header, attempt: Attempt) -> Header:
+    """Return the header of a rank. Raises `InvalidValue` if it could take any launch with its key for its own."""
+    if isinstance(attempt.run, int) or is_identified(attempt.launch):
+        return header
+    if spawner := find_spawner(header):
+        return replace(header, attempt=replace(attempt, spawner=spawner))
+    raise InvalidValue(
+        f"rank {attempt.launch.rank} was not started: no variable of a launcher identifies its launch, so it could "
+        "join another launch with the same key. In every rank, pass attempt= with a value that all ranks share and "
+        "that changes with each restart. If this process trains on its own, pass rank=0"
+    )
 
 
 def _is_importing_parent_script() -> bool:

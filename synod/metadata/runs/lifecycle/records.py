@@ -6,6 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
+from synod.metadata.model.clocks import ClockReading
+
 FORMAT: Final = 1
 ATTEMPT_FORMAT: Final = 2
 """The format of a log with an `Attempt`, which a reader of format 1 would upload without resuming the run."""
@@ -104,6 +106,8 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The caller has named the rank or the attempt."""
     distributed: bool = False
     """The environment describes a process group. Without one, the tasks of a launch may be independent."""
+    group: dict[str, str] = {}
+    """Where the ranks meet, as far as this one knows. Two launches that run at once cannot share that."""
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -126,6 +130,14 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """It starts with parameters of its own."""
     names_default: bool = False
     """The caller has named the experiment ``default``. `Begin.contexts` holds that one also if it has named none."""
+    clock: ClockReading | None = None
+    """When it started."""
+    predecessors: dict[str, bool] = {}
+    """The keys of the spools of attempts that are known to have started before it; True for those that had ended."""
+    process_age_ms: int = 0
+    """For a rank other than 0: how long its process had run by then; 0 if that is unknown."""
+    spawner: str = ""
+    """For a rank whose launch nothing else identifies: the key of the spool of the rank 0 that has spawned it."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
