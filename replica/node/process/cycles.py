@@ -18,7 +18,7 @@ THRESHOLD: Final = 50_000
 
 INTERVAL_S: Final = 120.0
 
-BLOCKS_MAX: Final = 1_200_000
+BLOCKS_MAX: Final = 1_000_000
 """A collection blocks the main loop, for 70 ms at a million allocated blocks. In a larger heap the timer skips the
 oldest generation.
 """
