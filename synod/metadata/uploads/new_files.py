@@ -20,6 +20,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from replica.client.errors import Compacted
 from replica.kv.operations import Transaction, prefix_end
 from synod.metadata.backend import Backend
 from synod.metadata.objects.file_registry import Content
@@ -33,7 +34,7 @@ from synod.metadata.uploads.manifests import find_references
 
 
 class _LockNeeded(Exception):
-    """The path is in use, or the first attempt has failed."""
+    """The path is in use, the client may not write, or the first attempt has failed."""
 
 
 class NewFileUpload:
@@ -64,17 +65,20 @@ class NewFileUpload:
             keys: those that the checks read besides the ``known`` ones.
             known: the reads of the run's previous upload.
         """
-        if self._db.is_anonymous:
-            current = await self._read_newest(keys, known)
-        else:
-            current, identity = await asyncio.gather(self._read_newest(keys, known), self._db.store.auth.whoami())
-            if not identity.rights.writable.covers(self._db.keys.prefix, prefix_end(self._db.keys.prefix)):
-                return False
         try:
+            current = await self._read_as_writer(keys, known)
             await self._db.transact("log artifact", self._build, reading=True, known=current)
-        except _LockNeeded:
+        except (_LockNeeded, Compacted):
             return False
         return True
+
+    async def _read_as_writer(self, keys: Sequence[bytes], known: KnownReads) -> KnownReads:
+        if self._db.is_anonymous:
+            return await self._read_newest(keys, known)
+        current, identity = await asyncio.gather(self._read_newest(keys, known), self._db.store.auth.whoami())
+        if not identity.rights.writable.covers(self._db.keys.prefix, prefix_end(self._db.keys.prefix)):
+            raise _LockNeeded
+        return current
 
     async def _read_newest(self, keys: Sequence[bytes], known: KnownReads) -> KnownReads:
         items, revision = await self._db.snapshot(keys)

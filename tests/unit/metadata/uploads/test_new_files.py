@@ -10,6 +10,7 @@ import pytest
 
 from replica.client.errors import Unavailable
 from synod.metadata.maintenance.space.collector import FileCollector
+from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads import new_files
 from tests.support.file_site import Refused
 from tests.support.space import contents
@@ -146,3 +147,18 @@ async def test_a_file_system_without_hard_links_takes_the_upload(site, run, monk
     await site.put(run, "model/new", b"new")
     await assert_recorded(site, run, b"new")
     assert sorted(contents(site.root)) == [b"first", b"new"]
+
+
+async def test_a_compaction_between_its_reads_does_not_fail_the_upload(site, run, monkeypatch):
+    read_again, compactions = TransactionBuilder.read_again, []
+
+    async def compact_first(txn, known):
+        await site.md.store.put("other", b"")
+        compactions.append(await site.md.store.compact(await site.md.revision()))
+        return await read_again(txn, known)
+
+    await site.md.store.put("other", b"")
+    monkeypatch.setattr(TransactionBuilder, "read_again", compact_first)
+    await site.put(run, "model/new", b"new")
+    assert compactions
+    await assert_recorded(site, run, b"new")
