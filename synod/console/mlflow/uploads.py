@@ -284,9 +284,12 @@ class Upload:
             self._root.check_new_file(stored)
         else:
             await asyncio.to_thread(self._root.check_new_file, stored)
-        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if name else {}
+        uri = self._root.uri_of(stored)
+        # A version that was registered after the file had been allowed has made its own copies, and may be protected.
+        needs_copies = name and uri != self._lock.created
+        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if needs_copies else {}
         self._copies.pop(stored, None)
-        return UploadTarget(self._root.uri_of(stored), run, name, tuple(self._copies.values()))
+        return UploadTarget(uri, run, name, tuple(self._copies.values()))
 
     async def _find_copies(
         self, txn: TransactionBuilder, paths: ProxyPaths, run: int, name: str

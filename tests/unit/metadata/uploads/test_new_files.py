@@ -162,3 +162,12 @@ async def test_a_compaction_between_its_reads_does_not_fail_the_upload(site, run
     await site.put(run, "model/new", b"new")
     assert compactions
     await assert_recorded(site, run, b"new")
+
+
+async def test_a_protected_version_that_copies_the_directory_during_the_upload_does_not_fail_it(site, run, monkeypatch):
+    await site.log(run, "model/native", b"native")  # a version of files in two places gets copies of them
+    await site.md.freeze_versions(enabled=True)
+    pending = interrupt(monkeypatch, "after", lambda: site.register(run, "model"))
+    await site.put(run, "model/new", b"new")
+    assert not pending
+    await assert_recorded(site, run, b"new")
