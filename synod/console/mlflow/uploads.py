@@ -206,7 +206,9 @@ class Upload:
     async def _store_new(self, content: bytearray, keys: list[bytes], known: KnownReads) -> None:
         create = partial(_create_file, self._root, content)
         upload = NewFileUpload(self._backend, self._choose, lambda: asyncio.to_thread(create, self._stored))
-        if await upload.run(keys, known):
+        # A deletion changes no key of a file that has no record yet, and lets a second upload create it again.
+        # The kernel has the file cached, so reading it does not block.
+        if await upload.run(keys, known) and not self._root.has_other_content(self._stored, content):
             self._remember(upload.known)
             return
         created = self._stored if upload.created else ""

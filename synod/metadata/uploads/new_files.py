@@ -4,11 +4,17 @@ A path that has no registration, no artifact and no version has no digest to cle
 
 1. A linearizable read shows that the upload is allowed. It checks what taking the lock would check, and the
    client's right to write.
-2. The storage creates the file, unless one is there. Of two uploads, only one gets past this step.
+2. The storage creates the file, unless one is there.
 3. One transaction registers and records the file, on condition that nothing of step 1 has changed.
+4. The caller checks that no other bytes have taken the file's place.
 
-Any other outcome leaves the upload to a `FileLock`. A console that dies after step 2 leaves a file without a digest, as
-it does under a lock. For a directory of small files, this saves a tenth of the CPU time of client and servers together.
+Any other outcome leaves the upload to a `FileLock`. For a directory of small files, this saves a tenth of the CPU time
+of client and servers together. It is weaker than the lock in two cases:
+
+- Two uploads get past step 2 if a client deletes the file between them. The digest of the first may then be recorded
+  for the bytes of the second. Each of them corrects that under a lock before it is acknowledged.
+- If the console dies after step 2, or the store is full, the file stays without a registration. Unless the client
+  repeats the upload, the collector treats it as a file that the store has not written.
 """
 
 from __future__ import annotations

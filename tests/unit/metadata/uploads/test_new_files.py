@@ -171,3 +171,14 @@ async def test_a_protected_version_that_copies_the_directory_during_the_upload_d
     await site.put(run, "model/new", b"new")
     assert not pending
     await assert_recorded(site, run, b"new")
+
+
+async def test_its_digest_does_not_stay_with_bytes_that_took_the_place_of_its_deleted_file(site, run, monkeypatch):
+    async def delete_and_create():
+        file = next(site.root.rglob("new"))
+        await site.file("DELETE", await site.uri(run, "model/new"))
+        file.write_bytes(b"lost")  # by an upload without a lock, whose console then dies
+
+    interrupt(monkeypatch, "after", delete_and_create)
+    await site.put(run, "model/new", b"ours")
+    await assert_recorded(site, run, b"lost")
