@@ -1,6 +1,7 @@
 """An upload without a lock is checked before its file appears, and ends as one with a lock would in every race."""
 
 import asyncio
+import contextlib
 import contextvars
 import errno
 import hashlib
@@ -12,6 +13,8 @@ from replica.client.errors import Unavailable
 from synod.metadata.maintenance.space.collector import FileCollector
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads import new_files
+from synod.metadata.uploads.file_locks import FileLock, UploadTarget
+from synod.metadata.uploads.files import record_upload
 from tests.support.file_site import Refused
 from tests.support.space import contents
 from tests.unit.console.artifacts.file_layer_support import site
@@ -182,3 +185,45 @@ async def test_its_digest_does_not_stay_with_bytes_that_took_the_place_of_its_de
     interrupt(monkeypatch, "after", delete_and_create)
     await site.put(run, "model/new", b"ours")
     await assert_recorded(site, run, b"lost")
+
+
+@pytest.mark.parametrize("is_protected", [False, True])
+async def test_a_version_that_has_copied_the_directory_gets_the_file_unless_it_is_protected(site, run, is_protected):
+    await site.log(run, "model/native", b"native")
+    version, files = await site.register(run, "model"), {"first": b"first", "native": b"native"}
+    await site.md.freeze_versions(enabled=is_protected)
+    with pytest.raises(Refused, match="protects its versions") if is_protected else contextlib.nullcontext():
+        await site.put(run, "model/new", b"new")
+        files["new"] = b"new"
+    assert await site.version(version) == await site.tree(run, "model") == files
+
+
+@pytest.mark.parametrize("known_as", ["registration", "artifact"])
+async def test_a_path_that_the_store_knows_takes_the_lock_even_if_it_has_no_file(site, run, monkeypatch, known_as):
+    uri = next(site.root.rglob("first")).with_name("new").as_uri()
+
+    async def choose(_):
+        return UploadTarget(uri, run, "model/new")
+
+    if known_as == "artifact":
+        await record_upload(site.md, run, "model/new", uri, f"sha256:{hashlib.sha256(b'lost').hexdigest()}")
+    else:
+        await (lock := FileLock(site.md.backend, choose)).acquire()
+        await lock.release(None, is_stored=False)
+    pending = interrupt(monkeypatch, "before", lambda: asyncio.sleep(0))
+    await site.put(run, "model/new", b"new")
+    assert pending
+    await assert_recorded(site, run, b"new")
+
+
+async def test_the_file_of_a_cancelled_request_is_recorded(site, run, monkeypatch):
+    async def cancel():
+        request.cancel()
+
+    interrupt(monkeypatch, "after", cancel)
+    request = asyncio.create_task(site.put(run, "model/new", b"new"))
+    with pytest.raises(asyncio.CancelledError):
+        await request
+    while "model/new" not in await site.md.files(run):
+        await asyncio.sleep(0)
+    await assert_recorded(site, run, b"new")
