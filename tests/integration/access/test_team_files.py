@@ -102,3 +102,37 @@ async def test_no_file_appears_if_the_right_to_write_ends_while_its_body_arrives
     with pytest.raises(Refused, match="403"):
         await team.put(run, "second", body())
     assert contents(team.root) == [b"first"]
+
+
+async def test_no_file_appears_if_authentication_is_enabled_while_its_body_arrives(tmp_path):
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        address, root = cluster.members[1][1], tmp_path / "root"
+        async with connect_async(address, timeout_s=60) as store, console_client(address, root) as http:
+            site = FileSite(http, AsyncMetadata(store), root, tmp_path)
+            await add_user(store.auth, "root", "readwrite", "a/")
+            await site.put(run := await site.new_run(), "first", b"first")
+
+            async def body():
+                yield b"la"
+                await store.auth.enable()
+                yield b"te"
+
+            with pytest.raises(Refused, match="401"):
+                await site.put(run, "second", body())
+    assert contents(root) == [b"first"]
+
+
+async def test_a_full_quota_lets_at_most_one_file_of_a_run_appear_and_its_retry_records_it(team):
+    run = await team.new_run()
+    await team.put(run, "first", b"first")
+    await team.md.store.set_quota("a/", 1)
+    for name in ("second", "third"):
+        with pytest.raises(Refused, match="quota"):
+            await team.put(run, name, name.encode())
+    assert b"third" not in contents(team.root)
+    await team.md.store.remove_quota("a/")
+    await team.put(run, "second", b"again")
+    assert await team.tree(run) == {"first": b"first", "second": b"again"}
+    assert (await team.md.files(run))["second"].digest

@@ -217,13 +217,20 @@ async def test_a_path_that_the_store_knows_takes_the_lock_even_if_it_has_no_file
 
 
 async def test_the_file_of_a_cancelled_request_is_recorded(site, run, monkeypatch):
+    upload, recorded = new_files.NewFileUpload.run, asyncio.Event()
+
+    async def run_and_report(*arguments):
+        is_recorded = await upload(*arguments)
+        recorded.set()
+        return is_recorded
+
     async def cancel():
         request.cancel()
 
+    monkeypatch.setattr(new_files.NewFileUpload, "run", run_and_report)
     interrupt(monkeypatch, "after", cancel)
     request = asyncio.create_task(site.put(run, "model/new", b"new"))
     with pytest.raises(asyncio.CancelledError):
         await request
-    while "model/new" not in await site.md.files(run):
-        await asyncio.sleep(0)
+    await recorded.wait()
     await assert_recorded(site, run, b"new")
