@@ -39,7 +39,7 @@ class Action(enum.IntEnum):
     SET_PROTOCOL_TIMER = 12
     """Call `Scheduler.on_protocol_timer` at `Scheduler.timer_at`. This replaces an earlier setting."""
     SET_DEFERRAL_TIMER = 13
-    """Call `Scheduler.on_deferral_timer` after `DEFERRAL_S`."""
+    """Call `Scheduler.on_deferral_timer` after `DEFERRAL_S`, or later."""
 
 
 STEP: Final = Action.STEP

@@ -84,9 +84,9 @@ from .protocol_driver import ProtocolDriver, StepResult
 __all__ = ["Applying", "Callback", "Deferral", "Mode", "Probes", "Scheduler", "SchedulerLimits"]
 
 DEFERRAL_S: Final = 0.005
-"""Maximum delay of work that no client waits for, which is then batched: applying other replicas' commands, and
+"""The usual delay of work that no client waits for, which is then batched: applying other replicas' commands, and
 processing surplus votes. Followers learn of decisions while the next votes are in flight, and on few cores applying
-them at once would take the CPU from the leader that counts those votes.
+them at once would take the CPU from the leader that counts those votes. The host may choose a longer delay.
 """
 
 EAGER_APPLY_OPERATIONS: Final = 32

@@ -1,8 +1,9 @@
 """The delay of the deferral timer, which bounds the work that no client waits for.
 
 Each expiry wakes the process and applies with cold CPU caches. So under a trickle of writes, a replica whose state has
-no readers waits longer, and applies more at once. The scheduler is correct for any delay: a write, a watch or a
-linearizable read does not wait for the timer. Measured gain: a fifth of a follower's CPU time during small uploads.
+no readers waits longer, and applies more at once. The scheduler is correct for any delay. A write, a linearizable
+read or an open watch does not wait for the timer. A new watch may, for events that were decided before it was opened.
+Measured gain: a fifth of a follower's CPU time during small uploads.
 """
 
 from __future__ import annotations
