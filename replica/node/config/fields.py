@@ -392,8 +392,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     only as a flag of the command.
     """
     bootstrap_marker: str = ""
-    """A file outside the data volume, or in a pod ``configmap:NAME/KEY``, which the replica creates once it has data.
-    While it exists, ``bootstrap`` formats nothing.
+    """The marker that the replica creates once it has data: a file outside the data volume or, on Kubernetes,
+    ``configmap:NAME/KEY``. While it exists, ``bootstrap`` formats nothing.
     """
     join: bool = False
     """Format an empty data directory for a replica that waits to be added to a running cluster."""
