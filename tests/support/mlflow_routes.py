@@ -272,5 +272,7 @@ async def assert_budgets(client, meter, extra_requests=0):
         cost.requests -= any(isinstance(write, Add) and write.delta == BLOCK_SERIALS for write in cost.written)
         # With authentication, an administrator's registration also looks up whose files it shares.
         lookups = bool(extra_requests) and route == "POST model-versions/create"
-        allowance = {"rounds": confirmation, "requests": extra_requests + lookups}
+        # An upload without a lock reads its rights again once its body has arrived.
+        rights = bool(extra_requests) and route in {f"PUT {FILE}", "POST upload-artifact"}
+        allowance = {"rounds": confirmation, "requests": extra_requests + lookups + rights}
         counts.check(f"route {route}", cost, exactly=(), at_most=("rounds", "requests"), allowance=allowance)
