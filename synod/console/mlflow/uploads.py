@@ -209,7 +209,9 @@ class Upload:
     async def _store_new(self, content: bytearray, keys: list[bytes], known: KnownReads) -> None:
         create = partial(_create_file, self._root, content)
         upload = NewFileUpload(self._backend, self._choose, lambda: asyncio.to_thread(create, self._stored))
-        if await upload.run(keys, known):
+        # A deletion changes no key of a file that has no record yet, and lets a second upload create it again.
+        # The kernel has the file cached, so reading it does not block.
+        if await upload.run(keys, known) and not self._root.has_other_content(self._stored, content):
             self._remember(upload.known)
             return
         created = self._stored if upload.created else ""
@@ -289,9 +291,12 @@ class Upload:
             self._root.check_new_file(stored)
         else:
             await asyncio.to_thread(self._root.check_new_file, stored)
-        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if name else {}
+        uri = self._root.uri_of(stored)
+        # A version that was registered after the file had been allowed has made its own copies, and may be protected.
+        needs_copies = name and uri != self._lock.created
+        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if needs_copies else {}
         self._copies.pop(stored, None)
-        return UploadTarget(self._root.uri_of(stored), run, name, tuple(self._copies.values()))
+        return UploadTarget(uri, run, name, tuple(self._copies.values()))
 
     async def _find_copies(
         self, txn: TransactionBuilder, paths: ProxyPaths, run: int, name: str

@@ -4,11 +4,17 @@ A path that has no registration, no artifact and no version has no digest to cle
 
 1. A linearizable read shows that the upload is allowed. It checks what taking the lock would check, and the
    client's right to write.
-2. The storage creates the file, unless one is there. Of two uploads, only one gets past this step.
+2. The storage creates the file, unless one is there.
 3. One transaction registers and records the file, on condition that nothing of step 1 has changed.
+4. The caller checks that no other bytes have taken the file's place.
 
-Any other outcome leaves the upload to a `FileLock`. A console that dies after step 2 leaves a file without a digest, as
-it does under a lock. For a directory of small files, this saves a tenth of the CPU time of client and servers together.
+Any other outcome leaves the upload to a `FileLock`. For a directory of small files, this saves a tenth of the CPU time
+of client and servers together. It is weaker than the lock in two cases:
+
+- Two uploads get past step 2 if a client deletes the file between them. The digest of the first may then be recorded
+  for the bytes of the second. Each of them corrects that under a lock before it is acknowledged.
+- If the console dies after step 2, or the store is full, the file stays without a registration. Unless the client
+  repeats the upload, the collector treats it as a file that the store has not written.
 """
 
 from __future__ import annotations
@@ -20,6 +26,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from replica.client.errors import Compacted
 from replica.kv.operations import Transaction, prefix_end
 from synod.metadata.backend import Backend
 from synod.metadata.objects.file_registry import Content
@@ -33,7 +40,7 @@ from synod.metadata.uploads.manifests import find_references
 
 
 class _LockNeeded(Exception):
-    """The path is in use, or the first attempt has failed."""
+    """The path is in use, the client may not write, or the first attempt has failed."""
 
 
 class NewFileUpload:
@@ -64,17 +71,20 @@ class NewFileUpload:
             keys: those that the checks read besides the ``known`` ones.
             known: the reads of the run's previous upload.
         """
-        if self._db.is_anonymous:
-            current = await self._read_newest(keys, known)
-        else:
-            current, identity = await asyncio.gather(self._read_newest(keys, known), self._db.store.auth.whoami())
-            if not identity.rights.writable.covers(self._db.keys.prefix, prefix_end(self._db.keys.prefix)):
-                return False
         try:
+            current = await self._read_as_writer(keys, known)
             await self._db.transact("log artifact", self._build, reading=True, known=current)
-        except _LockNeeded:
+        except (_LockNeeded, Compacted):
             return False
         return True
+
+    async def _read_as_writer(self, keys: Sequence[bytes], known: KnownReads) -> KnownReads:
+        if self._db.is_anonymous:
+            return await self._read_newest(keys, known)
+        current, identity = await asyncio.gather(self._read_newest(keys, known), self._db.store.auth.whoami())
+        if not identity.rights.writable.covers(self._db.keys.prefix, prefix_end(self._db.keys.prefix)):
+            raise _LockNeeded
+        return current
 
     async def _read_newest(self, keys: Sequence[bytes], known: KnownReads) -> KnownReads:
         items, revision = await self._db.snapshot(keys)

@@ -1,6 +1,7 @@
 """An upload without a lock is checked before its file appears, and ends as one with a lock would in every race."""
 
 import asyncio
+import contextlib
 import contextvars
 import errno
 import hashlib
@@ -10,7 +11,10 @@ import pytest
 
 from replica.client.errors import Unavailable
 from synod.metadata.maintenance.space.collector import FileCollector
+from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads import new_files
+from synod.metadata.uploads.file_locks import FileLock, UploadTarget
+from synod.metadata.uploads.files import record_upload
 from tests.support.file_site import Refused
 from tests.support.space import contents
 from tests.unit.console.artifacts.file_layer_support import site
@@ -146,3 +150,87 @@ async def test_a_file_system_without_hard_links_takes_the_upload(site, run, monk
     await site.put(run, "model/new", b"new")
     await assert_recorded(site, run, b"new")
     assert sorted(contents(site.root)) == [b"first", b"new"]
+
+
+async def test_a_compaction_between_its_reads_does_not_fail_the_upload(site, run, monkeypatch):
+    read_again, compactions = TransactionBuilder.read_again, []
+
+    async def compact_first(txn, known):
+        await site.md.store.put("other", b"")
+        compactions.append(await site.md.store.compact(await site.md.revision()))
+        return await read_again(txn, known)
+
+    await site.md.store.put("other", b"")
+    monkeypatch.setattr(TransactionBuilder, "read_again", compact_first)
+    await site.put(run, "model/new", b"new")
+    assert compactions
+    await assert_recorded(site, run, b"new")
+
+
+async def test_a_protected_version_that_copies_the_directory_during_the_upload_does_not_fail_it(site, run, monkeypatch):
+    await site.log(run, "model/native", b"native")  # a version of files in two places gets copies of them
+    await site.md.freeze_versions(enabled=True)
+    pending = interrupt(monkeypatch, "after", lambda: site.register(run, "model"))
+    await site.put(run, "model/new", b"new")
+    assert not pending
+    await assert_recorded(site, run, b"new")
+
+
+async def test_its_digest_does_not_stay_with_bytes_that_took_the_place_of_its_deleted_file(site, run, monkeypatch):
+    async def delete_and_create():
+        file = next(site.root.rglob("new"))
+        await site.file("DELETE", await site.uri(run, "model/new"))
+        file.write_bytes(b"lost")  # by an upload without a lock, whose console then dies
+
+    interrupt(monkeypatch, "after", delete_and_create)
+    await site.put(run, "model/new", b"ours")
+    await assert_recorded(site, run, b"lost")
+
+
+@pytest.mark.parametrize("is_protected", [False, True])
+async def test_a_version_that_has_copied_the_directory_gets_the_file_unless_it_is_protected(site, run, is_protected):
+    await site.log(run, "model/native", b"native")
+    version, files = await site.register(run, "model"), {"first": b"first", "native": b"native"}
+    await site.md.freeze_versions(enabled=is_protected)
+    with pytest.raises(Refused, match="protects its versions") if is_protected else contextlib.nullcontext():
+        await site.put(run, "model/new", b"new")
+        files["new"] = b"new"
+    assert await site.version(version) == await site.tree(run, "model") == files
+
+
+@pytest.mark.parametrize("known_as", ["registration", "artifact"])
+async def test_a_path_that_the_store_knows_takes_the_lock_even_if_it_has_no_file(site, run, monkeypatch, known_as):
+    uri = next(site.root.rglob("first")).with_name("new").as_uri()
+
+    async def choose(_):
+        return UploadTarget(uri, run, "model/new")
+
+    if known_as == "artifact":
+        await record_upload(site.md, run, "model/new", uri, f"sha256:{hashlib.sha256(b'lost').hexdigest()}")
+    else:
+        await (lock := FileLock(site.md.backend, choose)).acquire()
+        await lock.release(None, is_stored=False)
+    pending = interrupt(monkeypatch, "before", lambda: asyncio.sleep(0))
+    await site.put(run, "model/new", b"new")
+    assert pending
+    await assert_recorded(site, run, b"new")
+
+
+async def test_the_file_of_a_cancelled_request_is_recorded(site, run, monkeypatch):
+    upload, recorded = new_files.NewFileUpload.run, asyncio.Event()
+
+    async def run_and_report(*arguments):
+        is_recorded = await upload(*arguments)
+        recorded.set()
+        return is_recorded
+
+    async def cancel():
+        request.cancel()
+
+    monkeypatch.setattr(new_files.NewFileUpload, "run", run_and_report)
+    interrupt(monkeypatch, "after", cancel)
+    request = asyncio.create_task(site.put(run, "model/new", b"new"))
+    with pytest.raises(asyncio.CancelledError):
+        await request
+    await recorded.wait()
+    await assert_recorded(site, run, b"new")
