@@ -66,7 +66,7 @@ def test_a_requeued_job_on_several_hosts_needs_no_statement(job, hosts, monkeypa
 
 
 @BOTH_ORDERS
-def test_steps_do_not_order_a_job_that_went_back_on_a_clock_that_is_behind(job, hosts, order):
+def test_steps_do_not_order_a_job_that_rewound_on_a_clock_that_is_behind(job, hosts, order):
     hosts.switch("a")
     spools = [train(job, [1, 1], 2)]
     hosts.switch("b", ahead_ms=-HOUR_MS)
