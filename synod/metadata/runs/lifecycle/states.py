@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from synod.metadata.backend import Backend
 from synod.metadata.model import (
     COMPLETE,
-    DELETED_PROPERTY,
     END_TIME,
     FAILED,
     LEASE_ENDED,
@@ -118,10 +117,10 @@ async def write_result(
     typedef = await backend.types.type_in(txn, "execution", before.type)
     changes = {"properties": properties, "custom": end.custom}
     after = updated_object(typedef, before, changes, state=end.state, error=end.error)
-    deleted_ms = before.custom.get(DELETED_PROPERTY)
-    outlived_deletion = isinstance(deleted_ms, int) and (end.state == COMPLETE or end.time_ms >= deleted_ms)
-    if outlived_deletion and not await _is_leased(backend, txn, before):
-        after = await revive(backend, txn, after)  # it was deleted while it looked like a failure
+    # It was deleted while it looked like a failure. Only the wall clocks of two hosts could say that it had ended by
+    # then, and `gc` would take what it has logged since.
+    if is_deleted(before) and not await _is_leased(backend, txn, before):
+        after = await revive(backend, txn, after)
     await write_state(backend, txn, before, after, time_ms=end.time_ms)
     return True
 

@@ -11,10 +11,11 @@ import pytest
 import synod
 from synod.metadata import AsyncMetadata, RunLost, WrongState
 from synod.metadata.mlflow.api import MlflowStore
-from synod.metadata.model import DELETED_PROPERTY, is_deleted
+from synod.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
 from synod.metadata.runs.lifecycle import trash
 from synod.metadata.runs.lifecycle.states import reclaim_run
 from synod.metadata.storage.keys import Keys
+from tests.support.host_clocks import HOUR_MS
 from tests.unit.metadata.maintenance.space.interleavings_support import Interleaved
 from tests.unit.metadata.runs.attempts.requeue_support import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 from tests.unit.metadata.tracking.conftest import home
@@ -94,9 +95,11 @@ def test_a_run_that_was_deleted_while_it_looked_dead_returns(lab, what, reclaims
     assert_survives(lab, run.id)
 
 
-def test_a_run_that_was_deleted_while_it_looked_dead_returns_when_it_is_preempted_later(lab):
+@pytest.mark.parametrize("ahead_ms", [0, HOUR_MS])
+def test_a_run_that_was_deleted_while_it_looked_dead_returns_when_it_is_preempted_later(lab, monkeypatch, ahead_ms):
     run = lab.start()
     expire_lease(lab, run)
+    monkeypatch.setattr(trash, "now_ms", lambda: now_ms() + ahead_ms)
     delete(lab, "run")
     run.log_artifact(b"a week of training", "final.pt")
     run.finish(PREEMPTED)
