@@ -47,7 +47,9 @@ def test_the_sample_recognises_what_it_has_received_and_orders_late_models():
     assert runs_and_served_job() == (["imported", "synced"], "synced")
     run_command("md", "sync", "sample/earlier")
     assert runs_and_served_job() == (["earlier", "imported", "synced"], "synced")
-    run_command("md", "sync", "sample/later")  # logged after `synced`, but before that was uploaded
+    run_command("md", "sync", "sample/later")  # logged after `synced`, whose stamp has no clock reading to prove that
+    assert runs_and_served_job() == (["earlier", "imported", "later", "synced"], "synced")
+    run_command("md", "alias", "net@prod", "net@latest")
     assert runs_and_served_job() == (["earlier", "imported", "later", "synced"], "later")
     with synod.connect(STORE) as store:
         assert sorted(synod.Metadata(store).aliases()) == ["net@prod", "new@prod"]
