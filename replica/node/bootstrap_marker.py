@@ -12,8 +12,7 @@ but not if they have lost theirs too. So these rules keep it from founding the c
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,9 +30,6 @@ LOST_DATA_REMEDY: Final = (
     "If its volume is not mounted, mount it. If its data is lost, replace the member (`synod member replace`), or "
     "restore a backup if no other member has data."
 )
-
-_RETRY_DELAY_MIN_S: Final = 1.0
-_RETRY_DELAY_MAX_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,19 +84,10 @@ def create_before_serving(config: NodeConfig) -> None:
             Marker.FOUNDING.clear(data)
 
 
-async def create_in_background(config: NodeConfig, log_warning: Callable[..., object]) -> None:
-    """Create the marker that `create_before_serving` may have left out, retrying until it exists."""
-    marker, delay_s = _marker_of(config), _RETRY_DELAY_MIN_S
-    if not isinstance(marker, ConfigMapMarker):
-        return
-    while True:
-        try:
-            await asyncio.to_thread(_create_if_absent, marker)
-            return
-        except OSError as error:
-            log_warning("cannot create the bootstrap marker; retrying", problem=str(error), remedy=marker.remedy)
-        await asyncio.sleep(delay_s)
-        delay_s = min(2 * delay_s, _RETRY_DELAY_MAX_S)
+def create_after_start(config: NodeConfig) -> None:
+    """Create the marker that `create_before_serving` may have left out. Blocks, and raises `OSError`."""
+    if isinstance(marker := _marker_of(config), ConfigMapMarker):
+        _create_if_absent(marker)
 
 
 def _marker_of(config: NodeConfig) -> FileMarker | ConfigMapMarker:

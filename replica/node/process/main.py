@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import click
 
-from replica.node import bootstrap_marker
 from replica.node.config import NodeConfig
 from replica.node.config.memory import is_tight
 from replica.node.errors import NodeFailure
@@ -26,6 +25,7 @@ from replica.text.output import printable
 
 from .console import supervise_console
 from .cycles import collect_periodically, configure_collector
+from .marker_task import create_in_background
 from .output import run_with_queued_output
 from .reloading import reload, warn_of_readable_secrets
 
@@ -78,7 +78,7 @@ async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig], make_gate
         replica.failed,
         asyncio.ensure_future(_announce_ready(replica)),
         asyncio.ensure_future(collect_periodically()),
-        asyncio.ensure_future(bootstrap_marker.create_in_background(config, logger.warning)),
+        asyncio.ensure_future(create_in_background(config, logger.warning)),
     ]
     if config.console.listen:
         waiting.append(asyncio.ensure_future(supervise_console(config, replica.client_port, logger)))
