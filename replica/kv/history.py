@@ -36,7 +36,7 @@ from .change_log import ChangeLog
 from .chunks import take_chunk
 from .features import BASE_LEVEL
 from .garbage import GarbageCollector
-from .history_origin import HistoryOrigin
+from .history_origin import BEFORE_ORIGIN, HistoryOrigin
 from .history_records import as_records, encode_tombstone, newest_versions, record_at, up_to, version_at
 from .layout import (
     HISTORY,
@@ -648,7 +648,7 @@ class History:
     def why_unreadable(self, revision: int) -> str:
         """Explain why ``revision``, which is below ``compacted``, cannot be read."""
         if self.origin is not None and revision < self.origin.revision:
-            return "is from before this store was restored from a backup, or recovered without its majority"
+            return BEFORE_ORIGIN
         return "has been compacted away"
 
     def restart_at(self, origin: HistoryOrigin) -> None:

@@ -173,7 +173,7 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
 
 
 def _superseded_in(series: list[Artifact], keep: int, pattern: str | None, restored: Collection[int]) -> list[int]:
-    kept = _last(series, keep, pattern) | _last_shards(series, keep, pattern)
+    kept = _last(series, keep, pattern) | _last_shards(series, keep, pattern) | _last_spooled(series, keep, pattern)
     kept.update([output.id for output in series if output.is_best][-1:])
     if not _has_positions(series):
         for order in guess_output_orders(series, restored):
@@ -211,6 +211,23 @@ def _last_shards(series: list[Artifact], keep: int, pattern: str | None) -> set[
     counts_directories = newest.uri.endswith("/") or checkpoint_directory(newest.name or "", pattern)
     share = keep if counts_directories else math.ceil(keep / len(by_rank))
     return {identity for own in by_rank.values() for identity in _last(own, share, pattern) if len(by_rank) > 1}
+
+
+def _last_spooled(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:
+    """Return the outputs that would be kept if their process were the last of its attempt.
+
+    The outputs that the processes of one attempt have left in their spools sort by time (`assets.ordering`), and their
+    hosts' clocks may disagree. Only the order within one spool, and that of attempts, is certain.
+    """
+    places = {each.id: each.position for each in series if each.position}
+    kept: set[int] = set()
+    for attempt_ms in {place.attempt_ms for place in places.values() if place.is_late}:
+        spools = {identity: place.spool for identity, place in places.items() if place.attempt_ms == attempt_ms}
+        distinct = set(spools.values())
+        for spool in distinct if len(distinct) > 1 else ():
+            comparable = [each for each in series if spools.get(each.id, spool) == spool]
+            kept |= spools.keys() & (_last(comparable, keep, pattern) | _last_shards(comparable, keep, pattern))
+    return kept
 
 
 def _last(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:

@@ -15,7 +15,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from replica.client.errors import Compacted
 from replica.client.port import scheme_of
+from replica.kv.history_origin import BEFORE_ORIGIN
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
@@ -61,6 +63,24 @@ async def existed_at(backend: Backend, identity: int, time_ms: int, *, exact: bo
         return found.create_time_ms == time_ms
     tags = (await backend.tags.tags_at([identity], revision))[identity]
     return tags.get(PREVIOUS_ID_TAG, str(identity)) == str(identity)  # a run that was created again keeps its time
+
+
+async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
+    """Return True if the store was restored, and an object was created since. Unlike its time, that needs no clock."""
+    (found,) = await backend.reader.read_stored([identity], await backend.db.revision())
+    return (
+        found is not None
+        and await _is_before_restore(backend, 1)
+        and not await _is_before_restore(backend, found.created)
+    )
+
+
+async def _is_before_restore(backend: Backend, revision: int) -> bool:
+    try:
+        await backend.db.get_key(backend.keys.layout, revision)
+    except Compacted as error:
+        return BEFORE_ORIGIN in error.reason
+    return False
 
 
 def stand_in_id(identity: int | str, created_ms: int) -> str:
@@ -176,6 +196,7 @@ class Rebinder:
             survived = await existed_at(backend, identity, created_ms, exact=True)
         else:
             survived = shares_ids(backend, header) and await existed_at(backend, identity, header.created_ms)
+            survived = survived and not await is_newer_than_restore(backend, identity)
         if not survived:
             self._report(f"run {header.id}: its {what} {identity} was lost in the restore")
         return survived

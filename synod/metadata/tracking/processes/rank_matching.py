@@ -1,19 +1,24 @@
 """Which attempt is that of a rank's launch. No I/O.
 
 A launch with a unique name has one attempt, or several in a row. Where launches may look alike, the rank must also
-agree with the attempt on the step, and takes none if a second attempt fits as well.
+agree with the attempt on the step, and takes none if a second attempt fits as well. Its spool may also arrive before
+that of its own rank 0, so it takes only an attempt that has provably started together with it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
+from typing import Final
 
 from synod.metadata.model.clocks import lead_ms
 from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Attempt
 from synod.metadata.tracking.processes.launch import same_launch
+
+TOGETHER_MS: Final = 15_000
+"""How long after a rank its rank 0 may start the run. No restart of a launch is taken to be quicker."""
 
 
 def choose_attempt(
@@ -39,6 +44,11 @@ def choose_attempt(
         possible = [each for each in _find_overlapping(possible[0], attempts) if each in free]
     if len(possible) > 1:
         raise AttemptUnknown.of(run, [attempts.index(each) + 1 for each in possible], "belongs to")
+    if replay and not (own.launch.unique or own.spawner or _started_together(own, possible[0])):
+        raise AttemptUnknown(
+            f"this spool may belong to attempt {attempts.index(possible[0]) + 1} of run {run}, or to one whose rank 0 "
+            "is not synced yet, so nothing was uploaded"
+        )
     return possible[0]
 
 
@@ -69,6 +79,14 @@ def _fits(own: Attempt, stored: StoredAttempt) -> bool:
         return stored.key == own.spawner
     has_other_step = own.step is not None and stored.step not in {None, own.step}
     return same_launch(own.launch, stored.launch) and (own.launch.unique or not has_other_step)
+
+
+def _started_together(own: Attempt, stored: StoredAttempt) -> bool:
+    """Return True if an attempt has provably started after a rank's process, and not long after that rank's call."""
+    if (lead := lead_ms(stored.clock, own.clock)) is None:
+        return False
+    ahead_ms, error_ms = lead
+    return ahead_ms - error_ms >= -own.process_age_ms and ahead_ms + error_ms <= TOGETHER_MS
 
 
 def _find_overlapping(chosen: StoredAttempt, attempts: Sequence[StoredAttempt]) -> Sequence[StoredAttempt]:

@@ -43,7 +43,6 @@ from synod.metadata.tracking.upload.losses import (
     require_files,
 )
 from synod.metadata.tracking.upload.progress import Progress
-from synod.metadata.tracking.upload.unordered_outputs import find_unordered
 
 TRANSFER_TICK_S: Final = 0.05
 
@@ -140,7 +139,6 @@ class FileWriter:
             retention = Retention(record.keep, record.pattern, record.checkpoint.keep_best)
             ids = await read_superseded(backend, run, own, retention, revision, warn=self._run.shared.warn_once)
             protected = {output.id for output in own if self._outputs.is_protected(output)}
-            protected |= find_unordered(own, record.keep, record.pattern) if ids else set()
             return [identity for identity in ids if identity not in protected]
 
         try:

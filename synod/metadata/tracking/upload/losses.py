@@ -9,7 +9,7 @@ from typing import Any, Final
 from synod.metadata.backend import Backend
 from synod.metadata.model import RESERVED
 from synod.metadata.model.errors import NotFound
-from synod.metadata.runs.attempts.rollback import existed_at, shares_ids
+from synod.metadata.runs.attempts.rollback import existed_at, is_newer_than_restore, shares_ids
 from synod.metadata.runs.lifecycle.records import Header
 from synod.metadata.tracking.artifacts.files import is_stored
 from synod.metadata.tracking.spooling.records import Cursor, Input, LoggedFile, Record, Tags
@@ -63,7 +63,7 @@ async def require_input(backend: Backend, header: Header, record: Input, identit
         return
     time_ms = record.time_ms or header.created_ms  # release 0.4.0 recorded no time
     has_only_old_id = isinstance(record.ref, int) and not record.exact and time_ms < header.restored_ms
-    is_unknown = has_only_old_id and not shares_ids(backend, header)
+    is_unknown = has_only_old_id and (not shares_ids(backend, header) or await is_newer_than_restore(backend, identity))
     if is_unknown or not await existed_at(backend, identity, time_ms, exact=record.exact):
         raise NotFound(f"the input {record.ref} was lost in the restore")
 

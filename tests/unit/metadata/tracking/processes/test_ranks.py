@@ -5,6 +5,7 @@ import pytest
 from synod import Unavailable
 from synod.integrations.trainer_run import TrainerRun
 from synod.metadata import InvalidValue, NotFound
+from synod.metadata.api import fluent
 from synod.metadata.tracking.processes import ranks
 from synod.metadata.tracking.upload.recovery import spooled_runs
 from tests.support.host_clocks import HOUR_MS
@@ -124,9 +125,9 @@ def test_a_rank_does_not_join_an_attempt_that_was_over_when_it_started(job, monk
 def test_a_spooled_rank_waits_for_the_attempt_with_its_step(job, hosts):
     spools = []
     for step in (0, 1):
-        spools.append(hosts.switch("leader", spool=f"leader-{step}"))
+        spools.append(hosts.switch("leader", spool=f"leader-{step}", is_synchronized=True))
         job.start(rank=0, step=step, offline=True).finish(PREEMPTED)
-    spool = hosts.switch("worker")
+    spool = hosts.switch("worker", is_synchronized=True)
     log(job.start(rank=1, step=1, offline=True), [2], "own").finish()
     assert job.sync(spools[0]) == []
     assert "rank 0 has not started" in job.sync(spool)[0]
@@ -217,3 +218,22 @@ def test_a_clock_that_is_ahead_does_not_make_a_rank_resume_over_its_rank_0(job, 
     assert follow_advice(problem, number).exit_code == 0
     losses = job.values() if "loss" in job.md.metric_names(job.run) else []
     assert (losses, logged_by_ranks(job)) == expected
+
+
+@pytest.mark.parametrize("is_synchronized", [False, True])
+def test_a_spooled_rank_does_not_take_an_earlier_launch_for_that_of_its_unsynced_rank_0(
+    job, hosts, monkeypatch, is_synchronized
+):
+    for name, value in {"MASTER_ADDR": "pod-0", "MASTER_PORT": "1"}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(fluent, "process_age_ms", lambda: 0)
+    spools = []
+    for number, (host, rank) in enumerate([("leader", 0), ("leader", 0), ("worker", 1)]):
+        spools.append(hosts.switch(host, is_synchronized=is_synchronized, spool=str(number)))
+        log(job.start(rank=rank, offline=True, reopen=True), [len(spools)], "own" if rank else "loss").finish()
+    assert not job.sync(spools[0])
+    (problem,) = job.sync(spools[2])
+    assert "whose rank 0 is not synced yet" in problem
+    assert not job.sync(spools[1])
+    assert follow_advice(problem, 2).exit_code == 0
+    assert logged_by_ranks(job) == [[], [3]]

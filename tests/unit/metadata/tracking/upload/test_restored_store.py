@@ -20,6 +20,7 @@ from synod.metadata.tracking.spooling.records import Input
 from synod.metadata.tracking.upload.losses import GAP_TAG
 from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.integration.console.support import served
+from tests.support.host_clocks import HostClocks
 from tests.support.releases import released_sources, run_cli
 from tests.support.restores import restorable_store
 from tests.support.trainings import wait_until
@@ -279,6 +280,23 @@ def test_an_input_that_0_4_0_has_spooled_is_not_taken_for_a_newer_object(store):
     assert md.put_artifact("Data", name="other").id == lost.id
     (synced,) = sync(md)
     assert (synced.status, md.edges(lost.id)) == ("uploaded", [])
+
+
+def test_a_newer_object_of_a_host_whose_clock_is_behind_does_not_pass_for_an_input(store, tmp_path, monkeypatch):
+    store.metadata().define_type("Data")
+    old = store.metadata().put_artifact("Data", name="old")
+    backup = store.back_up()
+    lost = store.metadata().put_artifact("Data", name="lost")
+    with store.metadata().execution("synod.run", inputs=[old.id, lost.id], exit_timeout_s=0.1) as run:
+        run.log_input(lost.id, role="again")
+        store.stop()
+    store.restore(backup)
+    md = store.metadata()
+    with monkeypatch.context() as patch:
+        HostClocks(patch, tmp_path).switch("behind", ahead_ms=-3_600_000)
+        assert md.put_artifact("Data", name="other").id == lost.id
+    (synced,) = sync(md)
+    assert (synced.status, len(md.edges(old.id)), md.edges(lost.id)) == ("uploaded", 1, [])
 
 
 def test_a_spool_describes_its_run_as_the_store_has_it(store):
