@@ -71,7 +71,7 @@ def test_a_rank_whose_clock_is_ahead_does_not_supersede_the_last_model_of_anothe
     for run in ranks:
         run.finish()
     assert not job.sync(*(tmp_path / f"node-{rank}" for rank in range(2)))
-    job.md.prune(job.run, 1)
+    job.md.prune(job.run, 1, pattern="net")
     assert {each.custom.get("epoch") for each in job.md.versions("net")} - {None} == {1, 3}
 
 
