@@ -36,7 +36,7 @@ from .change_log import ChangeLog
 from .chunks import take_chunk
 from .features import BASE_LEVEL
 from .garbage import GarbageCollector
-from .history_origin import BEFORE_ORIGIN, HistoryOrigin
+from .history_origin import HistoryOrigin
 from .history_records import as_records, encode_tombstone, newest_versions, record_at, up_to, version_at
 from .layout import (
     HISTORY,
@@ -49,7 +49,7 @@ from .layout import (
     record_keys,
 )
 from .leases import Leases
-from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
+from .operations import BEFORE_ORIGIN, SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .plain_puts import PlainPuts, PutsByKey
 from .quotas import Growth, Quotas
 from .range_index import RangeIndex

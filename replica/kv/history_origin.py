@@ -22,9 +22,6 @@ from .layout import META, decode_record
 from .operations import REVISION_MAX
 from .store import Reader, Store
 
-BEFORE_ORIGIN: Final = "is from before this store was restored from a backup, or recovered without its majority"
-"""In the refusal of a read at a revision before the origin. Such a message is replicated state, and never changes."""
-
 REVISION_GAP: Final = 1_000_000_000
 """The minimum number of session IDs and lease IDs to skip, and of revisions if the clock is of no use."""
 

@@ -113,6 +113,9 @@ NO_SPACE_ALARM_KEY: Final = SYSTEM_PREFIX + b"etcd/nospace"
 """Holds the member ids with etcd's manual `NOSPACE` alarm, as a MessagePack list. 0 means all members."""
 
 
+BEFORE_ORIGIN: Final = "is from before this store was restored from a backup, or recovered without its majority"
+"""In the refusal of a read at such a revision. Failure messages are replicated state, so it never changes."""
+
 REVISION_MAX: Final = (1 << 63) - 1
 """The largest revision, lease and session id that an operation may name."""
 

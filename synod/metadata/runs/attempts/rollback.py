@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from replica.client.errors import Compacted
 from replica.client.port import scheme_of
-from replica.kv.history_origin import BEFORE_ORIGIN
+from replica.kv.operations import BEFORE_ORIGIN
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
