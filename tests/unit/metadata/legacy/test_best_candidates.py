@@ -7,7 +7,6 @@ import pytest
 
 from tests.formats.inferred.__main__ import ARCHIVE, LOOPS
 from tests.support.loop_shapes import RETENTION, epochs
-from tests.unit.metadata.runs.attempts.clock_support import follow_advice
 from tests.unit.metadata.runs.attempts.requeue_support import job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
@@ -19,9 +18,9 @@ def sync(job, directory, name):
     with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)
-    for problem in job.sync(directory / "sample" / name):  # the sample has lost the records of its writers' hosts
+    if job.sync(directory / "sample" / name):  # the sample has lost the records of its writers' hosts
         assert name.startswith("one-step-ahead-requeued")
-        assert follow_advice(problem, 2).exit_code == 0
+        assert not job.sync(directory / "sample" / name, attempt_number=2)
     return json.loads((directory / "sample/expected.json").read_bytes())[name]
 
 

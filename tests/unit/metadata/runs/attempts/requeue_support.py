@@ -40,14 +40,14 @@ class Job:
         assert [point.step for point in points] == list(range(len(points)))
         return [point.value for point in points]
 
-    async def upload(self, store, paths):
+    async def upload(self, store, paths, **options):
         runs = spooled_runs(paths)
         for run in runs:
-            await upload_run(synod.AsyncMetadata(store, prefix=self.prefix).backend, run)
+            await upload_run(synod.AsyncMetadata(store, prefix=self.prefix).backend, run, **options)
         return [problem for run in runs for problem in run.problems]
 
-    def sync(self, *paths):
-        return self.store.call(lambda store: self.upload(store, paths))
+    def sync(self, *paths, **options):
+        return self.store.call(lambda store: self.upload(store, paths, **options))
 
 
 def log(run, values, name="loss"):
