@@ -60,12 +60,16 @@ def list_directory(directory: Source) -> list[Info]:
     return [info for info in listing if info["name"].strip("/") != top.strip("/")]
 
 
-def find_files(source: Source) -> dict[str, Info]:
-    """Return all files below a location by relative name. If the location is itself a file, its name is empty."""
+def find_files(source: Source, *, is_directory: bool = False) -> dict[str, Info]:
+    """Return all files below a location by relative name. If the location is itself a file, its name is empty.
+
+    If it ``is_directory``, S3 gets one listing even if that is empty, and a failure with status 404 raises `NoData`.
+    """
     top = _resolve(source)[1]
+    found = _list_s3_objects(source) if is_directory and _is_s3(source) else _find(source, directories=False)
     return {
         "" if name == top else name.removeprefix(f"{top}/"): info
-        for name, info in _find(source, directories=False).items()
+        for name, info in found.items()
         # Object stores mark a directory with an empty object whose name ends with a slash.
         if info["type"] != "directory" and not name.endswith("/")
     }
@@ -162,9 +166,8 @@ def _resolve(source: Source) -> tuple[Any, str]:
 def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     """Return a location and all that is below it, by full name."""
     system, top = _resolve(source)
-    is_s3 = source.console is None and source.uri.startswith("s3://")
     try:
-        found = _list_s3_objects(source) if is_s3 and not directories else {}
+        found = _list_s3_objects(source) if _is_s3(source) and not directories else {}
         found = found or source.retry(lambda: system.find(top, withdirs=directories, detail=True))
         if not isinstance(found, dict):  # adlfs ignores `detail` for a file
             return {top: stat(source)}
@@ -173,6 +176,10 @@ def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     if not found and source.console is None and source.uri.startswith(_UNCHECKED_BUCKETS):
         require_bucket(source)
     return {name: info for name, info in found.items() if not top or f"{name}/".startswith(f"{top}/")}
+
+
+def _is_s3(source: Source) -> bool:
+    return source.console is None and source.uri.startswith("s3://")
 
 
 def _list_s3_objects(source: Source) -> dict[str, Info]:

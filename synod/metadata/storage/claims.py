@@ -70,7 +70,7 @@ class ClaimDirectory:
     def read(self) -> list[Claim]:
         """Return all claims. If there is none, that takes one listing."""
         claims = []
-        for name, file in sorted(self._directory.files().items()):
+        for name, file in sorted(self._directory.files(is_directory=True).items()):
             if match := _NAME.fullmatch(name):
                 try:
                     claims.append(Claim(match["store"], int(match["time_ms"]), file.time_ms, self._read_where(name)))

@@ -128,4 +128,5 @@ def _records(path: Path, kind: type) -> Iterator[Record]:
 
 def _is_json(annotation: Any) -> bool:
     """Return True if a field of this type is stored as JSON."""
-    return getattr(annotation, "__origin__", None) in {dict, tuple, list}
+    has_struct = any(isinstance(each, type) and issubclass(each, msgspec.Struct) for each in get_args(annotation))
+    return has_struct or getattr(annotation, "__origin__", None) in {dict, tuple, list}

@@ -152,7 +152,8 @@ class OutputRegistrar:
 
     def _own_change(self, header: Header, record: LoggedFile, arrival: int) -> tuple[AliasChange, int]:
         """Return when a record was logged, and the revision of this store that its process had seen, or 0."""
-        stamp = Stamp(logged_ms(header, record), header.key[:SPOOL_DIGITS])
+        spool = header.key
+        stamp = Stamp(logged_ms(header, record), spool[:SPOOL_DIGITS])
         seen = 0 if self._replay or header.restored_ms else record.revision  # it may be another store's
         if arrival and not (seen and record.is_connected):  # it has waited for its pinned copy
             return AliasChange(stamp, arrival - 1, record.clock), arrival - 1

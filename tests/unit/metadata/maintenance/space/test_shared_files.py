@@ -155,10 +155,10 @@ async def test_a_copy_that_has_relocated_its_files_claims_no_more_in_the_old_roo
 async def test_no_file_is_removed_while_the_claims_cannot_be_listed(stores, run, monkeypatch):
     files = StoredDirectory.files
 
-    def fail_for_claims(directory):
+    def fail_for_claims(directory, **options):
         if directory.location.endswith("-claims"):
             raise Unavailable("the storage is down")
-        return files(directory)
+        return files(directory, **options)
 
     monkeypatch.setattr(StoredDirectory, "files", fail_for_claims)
     async with stores.open("original") as md:
