@@ -604,7 +604,7 @@ def test_a_console_copies_only_what_the_caller_may_read_and_add(site):
     site.record(url)
     version = site.metadata().draft("dataset", "d", data=site.write("a.png", b"a"))
     source = version.uri[version.uri.index("stores/") :]
-    new = f"{source.rpartition('/d-')[0].rpartition('/d-')[0]}/d-{'0' * 32}/a.png"
+    new = f"{source.rpartition('/d-')[0]}/d-{'0' * 32}/a.png"
 
     def copy(token="writer", **changes):
         params = {"path": new, "source": source, "digest": version.digest} | changes
