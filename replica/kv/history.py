@@ -146,7 +146,8 @@ class History:
         self.origin = origin
         """The start of the history, if the store was restored or recovered from quorum loss."""
         # Each list is in the order of revisions. Its first version needs no write, and all later ones do.
-        self._cache: dict[bytes, list[CachedVersion]] = {}
+        # A key with nothing pending has a tuple instead, which Python's collector of cycles stops visiting.
+        self._cache: dict[bytes, Sequence[CachedVersion]] = {}
         # Keys with pending versions or plain puts. Invariant: `_pending[key] is _cache[key]`, so none is evicted.
         self._pending: dict[bytes, list[CachedVersion]] = {}
         # Each of these keys is pending and has no lease.
@@ -272,7 +273,9 @@ class History:
 
     def _before_plain_puts(self, key: bytes) -> None:
         """Prepare a key for its first pending plain put."""
-        versions = self._pending[key] = self._cache.get(key) or self._load(key)
+        versions = self._pending.get(key)
+        if versions is None:
+            versions = self._pending[key] = self._cache[key] = [*(self._cache.get(key) or self._load(key))]
         _, _, version, leased, _ = versions[-1]
         if leased:
             self.leases.move(key, leased, 0)
@@ -280,11 +283,11 @@ class History:
         elif not version:
             self._created.append(key)
 
-    def _versions(self, key: bytes) -> list[CachedVersion]:
+    def _versions(self, key: bytes) -> Sequence[CachedVersion]:
         """Return the key's list, with its plain puts converted to versions."""
         versions = self._entry(key)
         if puts := self._plain.get(key):
-            _make_versions(versions, puts)
+            _make_versions(self._pending[key], puts)
             puts.clear()
         return versions
 
@@ -358,11 +361,13 @@ class History:
 
     def _append(self, key: bytes, item: KeyValue | None, revision: int) -> bool:
         """Add a pending version, or for None a tombstone. Returns whether the key existed before."""
-        versions = self._cache.get(key)
-        if versions is None or key in self._plain or self._queued.keys:
-            versions = self._versions(key)
-            self._plain.pop(key, None)
-        self._pending[key] = versions
+        if self._queued.keys:
+            self.index_queued_puts()
+        versions = self._pending.get(key)
+        if versions is None:
+            versions = self._pending[key] = self._cache[key] = [*(self._cache.get(key) or self._entry(key))]
+        elif puts := self._plain.pop(key, None):
+            _make_versions(versions, puts)
         _, _, existed, leased, old = versions[-1]
         if self.quotas.records:
             if item is not None and existed and type(old) is bytes:  # the usual case needs no call of `_size_of`
@@ -380,6 +385,7 @@ class History:
         self.meter.records += 1
         if key.startswith(SYSTEM_PREFIX):
             self._store_versions([key])  # keys of the system are not cached, so nothing of theirs may be pending
+            del self._cache[key]
         return existed > 0
 
     def pace(self, command_bytes: int) -> bool:
@@ -457,7 +463,7 @@ class History:
             value = newest[4]
             if type(value) is bytes and len(value) > CACHED_VALUE_BYTES_MAX:
                 newest = (*newest[:4], len(value))
-            versions[:] = (newest,)
+            self._cache[key] = (newest,)
         self._store.put_many(HISTORY, records)
         self.meter.records += len(records)
         self.meter.bytes += sum([len(data) for _, data in records])
@@ -574,7 +580,7 @@ class History:
             raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
         return KeyValue(key, value, create, revision, count, lease)
 
-    def _entry(self, key: bytes) -> list[CachedVersion]:
+    def _entry(self, key: bytes) -> Sequence[CachedVersion]:
         """Return the key's list, which may lack its plain puts."""
         if self._queued.keys:
             self.index_queued_puts()
@@ -602,10 +608,10 @@ class History:
         meter.records += len(found)
         for key, record in zip(wanted, found, strict=False):
             if record is None:
-                cache[key] = [_ABSENT]
+                cache[key] = (_ABSENT,)
             else:
                 meter.bytes += len(record[0]) + len(record[1])
-                cache[key] = [_to_cached(version_at(*record, NEWEST))]
+                cache[key] = (_to_cached(version_at(*record, NEWEST)),)
 
     def _evict(self) -> None:
         """Evict an eighth of the cache: the oldest keys that have nothing pending."""
@@ -614,9 +620,9 @@ class History:
             del self._cache[old]
         self.meter.records += excess // _CACHED_PUTS_PER_COST
 
-    def _load(self, key: bytes) -> list[CachedVersion]:
+    def _load(self, key: bytes) -> Sequence[CachedVersion]:
         """Look the key up in the store and cache it. The key has no pending versions."""
-        versions = [_to_cached(self._stored(key, NEWEST))]
+        versions = (_to_cached(self._stored(key, NEWEST)),)
         if not key.startswith(SYSTEM_PREFIX):
             self._cache[key] = versions
         return versions

@@ -16,12 +16,15 @@ from typing import Final
 THRESHOLD: Final = 50_000
 """Net allocations between two collections of the youngest generation."""
 
-INTERVAL_S: Final = 120.0
+INTERVAL_S: Final = 1.0
+"""Time between collections of the youngest generation. They take the new tuples of the key cache off the collector's
+lists, so that a full collection need not visit them.
+"""
+
+INTERVALS_PER_FULL_COLLECTION: Final = 120
 
 BLOCKS_MAX: Final = 1_000_000
-"""A collection blocks the main loop, for 70 ms at a million allocated blocks. In a larger heap the timer skips the
-oldest generation.
-"""
+"""A full collection blocks the main loop. In a heap of more allocated blocks, the timer skips the oldest generation."""
 
 
 def configure_collector() -> None:
@@ -31,7 +34,9 @@ def configure_collector() -> None:
 
 
 async def collect_periodically() -> None:
-    """Collect garbage every `INTERVAL_S`, until cancelled."""
+    """Collect garbage until cancelled."""
     while True:
-        await asyncio.sleep(INTERVAL_S)
+        for _ in range(INTERVALS_PER_FULL_COLLECTION):
+            await asyncio.sleep(INTERVAL_S)
+            gc.collect(0)
         gc.collect(2 if sys.getallocatedblocks() <= BLOCKS_MAX else 1)

@@ -40,8 +40,9 @@ def test_a_cycle_in_the_oldest_generation_is_freed(tmp_path):
 async def test_the_oldest_generation_of_a_large_heap_is_skipped_until_it_has_shrunk(monkeypatch):
     blocks, generations = [cycles.BLOCKS_MAX, cycles.BLOCKS_MAX + 1], []
     monkeypatch.setattr(cycles, "INTERVAL_S", 0)
+    monkeypatch.setattr(cycles, "INTERVALS_PER_FULL_COLLECTION", 2)
     monkeypatch.setattr(cycles, "sys", SimpleNamespace(getallocatedblocks=blocks.pop))
     monkeypatch.setattr(cycles, "gc", SimpleNamespace(collect=generations.append))
     with pytest.raises(IndexError):
         await cycles.collect_periodically()
-    assert generations == [1, 2]
+    assert generations == [0, 0, 1, 0, 0, 2, 0, 0]
