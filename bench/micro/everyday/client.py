@@ -7,6 +7,7 @@ The line ``null`` asks for the process id.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import runpy
@@ -21,6 +22,7 @@ def _answer(value: Any) -> None:
 
 
 def _serve(function: Callable[..., Any], arguments: dict[str, Any]) -> None:
+    gc.collect()  # no call pays for the garbage of an earlier one
     _answer(None)
     sys.stdin.readline()
     try:

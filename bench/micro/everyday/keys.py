@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import time
 from functools import partial
@@ -90,6 +91,13 @@ def last_number(text: str) -> int:
     return int(text.rsplit(maxsplit=1)[-1])
 
 
+def count_equal_hashes(text: str) -> int:
+    """Return how many replicas have the first one's hash, in the JSON of ``synod`` or of ``etcdctl``."""
+    hashes = re.findall(r'"(?:digest|hash)": ?"?(\w+)', text)
+    return hashes.count(hashes[0])
+
+
+ETCDCTL_HASH: Final = Command("etcdctl endpoint hashkv --cluster -w json --command-timeout 5m", count_equal_hashes)
 ETCDCTL_GET: Final = Command("etcdctl get {key} --print-value-only")
 ETCDCTL_RANGE: Final = Command("etcdctl get --prefix {prefix} --command-timeout 5m", to_pairs)
 ETCDCTL_DELETE: Final = Command("etcdctl del --prefix {prefix} --command-timeout 5m", last_number)
@@ -167,6 +175,8 @@ KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
          **on_both(SNAPSHOT), read=read_backup, expected="pairs"),
     Task("cli-restore", "restore {} keys into one replica", STORED, backup_file,
          restore, RESTORE_SNAPSHOT, read=read_restored, expected="pairs", is_offline=True),
+    Task("cli-verify", "compare the replicas' {} keys", STORED, many_keys,
+         Command("synod verify --json", count_equal_hashes), ETCDCTL_HASH, expected="replicas"),
     Task("cli-usage", "show the usage of {} keys", STORED, many_keys,
          Command("synod usage {prefix} --json", lambda text: json.loads(text)[0]["live_bytes"]), expected="live_bytes"),
     Task("cli-quota", "set a quota on {} keys", STORED, many_keys,

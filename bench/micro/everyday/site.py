@@ -68,7 +68,9 @@ class Site:
         """Start Synod's replicas or etcd's members, or adopt those that run in the directory ``cluster``."""
         if "endpoints" in self.facts:
             return
-        own: dict[str, Any] = {"metrics": True, "node": {"etcd": {"enabled": True}}}
+        # The task that runs a minute after the start would pay for checking all that the others have stored.
+        integrity = {"scrub_every_s": 0, "compare_every_s": 0}
+        own: dict[str, Any] = {"metrics": True, "node": {"etcd": {"enabled": True}, "integrity": integrity}}
         settings = own if self.system == SYNOD else {"system": "etcd"}
         running = running_cluster(self.directory / "cluster", replicas=self.facts["replicas"], **settings)
         cluster = self.stack.enter_context(running)
