@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from synod.filestore.digests import for_each
-from synod.filestore.errors import AccessDenied, NoBucket, NoData, WriteFailed
+from synod.filestore.errors import AccessDenied, NoBucket, NoData, Unavailable, WriteFailed
 from synod.filestore.sources import REQUEST_BYTES, Source
 
 Info: TypeAlias = dict[str, Any]
@@ -60,19 +61,15 @@ def list_directory(directory: Source) -> list[Info]:
     return [info for info in listing if info["name"].strip("/") != top.strip("/")]
 
 
-def find_files(source: Source, *, is_directory: bool = False) -> dict[str, Info]:
+def find_files(source: Source, *, confirm: bool = False) -> dict[str, Info]:
     """Return all files below a location by relative name. If the location is itself a file, its name is empty.
 
-    If it ``is_directory``, S3 gets one listing even if that is empty, and a failure with status 404 raises `NoData`.
+    Drivers take a listing that fails with status 404 for an empty one. With ``confirm``, the result is empty only if a
+    successful listing shows that there is no file. Otherwise that raises `Unavailable`.
     """
     top = _resolve(source)[1]
-    found = _list_s3_objects(source) if is_directory and _is_s3(source) else _find(source, directories=False)
-    return {
-        "" if name == top else name.removeprefix(f"{top}/"): info
-        for name, info in found.items()
-        # Object stores mark a directory with an empty object whose name ends with a slash.
-        if info["type"] != "directory" and not name.endswith("/")
-    }
+    found = _find_confirmed(source) if confirm else _find(source, directories=False)
+    return {"" if name == top else name.removeprefix(f"{top}/"): info for name, info in found.items() if _is_file(info)}
 
 
 def put_file(target: Source, local_path: str, **options: Any) -> None:
@@ -163,6 +160,42 @@ def _resolve(source: Source) -> tuple[Any, str]:
     return system, path.rstrip("/")
 
 
+def _is_file(info: Info) -> bool:
+    # Object stores mark a directory with an empty object whose name ends with a slash.
+    return info["type"] != "directory" and not info["name"].endswith("/")
+
+
+def _find_confirmed(source: Source) -> dict[str, Info]:
+    system, top = _resolve(source)
+    with suppress(NoData):
+        if source.console is not None:  # the console confirms each listing
+            return dict(source.retry(lambda: system.find(top)))
+        if _is_s3(source):
+            found = _list_s3_objects(source, suffix="")
+            return {name: info for name, info in found.items() if f"{name}/".startswith(f"{top}/")}
+        if (found := _find(source, directories=False)) or _has_no_files(source, top):
+            return found
+    raise Unavailable(f"the storage has failed to list {source.uri}: try later")
+
+
+def _has_no_files(source: Source, path: str) -> bool:
+    """Return True if the listing of a path, or else of the nearest directory above it, shows no file there."""
+    system, listed, missing = source.filesystem()[0], path, ""
+    while True:
+        try:
+            listing = source.retry(partial(system.ls, listed, detail=True))
+            break
+        except NoData:
+            if "/" not in listed:
+                raise
+            missing, listed = listed, listed.rpartition("/")[0]
+    entries = {info["name"].strip("/"): info for info in listing}
+    if missing:
+        return missing.strip("/") not in entries
+    below = (info["name"].rstrip("/") for name, info in entries.items() if name != path.strip("/"))
+    return not any(map(_is_file, listing)) and all(_has_no_files(source, each) for each in below)
+
+
 def _find(source: Source, *, directories: bool) -> dict[str, Info]:
     """Return a location and all that is below it, by full name."""
     system, top = _resolve(source)
@@ -182,12 +215,15 @@ def _is_s3(source: Source) -> bool:
     return source.console is None and source.uri.startswith("s3://")
 
 
-def _list_s3_objects(source: Source) -> dict[str, Info]:
-    """List the objects below a directory. s3fs's ``find`` takes quadratic time in the number of sibling directories."""
+def _list_s3_objects(source: Source, suffix: str = "/") -> dict[str, Info]:
+    """List the objects whose names begin with a location and ``suffix``.
+
+    s3fs's ``find`` takes quadratic time in the number of sibling directories.
+    """
     system, top = _resolve(source)
     bucket, _, directory = top.partition("/")
     found: dict[str, Info] = {}
-    request = {"Bucket": bucket, "Prefix": directory and f"{directory}/", **system.req_kw}
+    request = {"Bucket": bucket, "Prefix": directory and directory + suffix, **system.req_kw}
     while True:
         page = source.retry(lambda: system.call_s3("list_objects_v2", **request))
         for each in page.get("Contents", ()):

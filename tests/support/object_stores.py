@@ -131,7 +131,7 @@ class S3Proxy:
         return dict(request.headers)
 
     def error(self, status):
-        code = {403: "AccessDenied", 503: "SlowDown"}[status]
+        code = {403: "AccessDenied", 404: "NoSuchKey", 503: "SlowDown"}[status]
         return status, {}, f"<Error><Code>{code}</Code><Message>{code}</Message></Error>".encode()
 
 

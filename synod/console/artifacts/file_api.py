@@ -161,7 +161,7 @@ class FileApi:
         if not path:
             raise InvalidValue("the whole artifact root is not listed: name a directory in it")
         await asyncio.to_thread(self._root.stat, path)  # refuses a link that leaves the root
-        return await asyncio.to_thread(self._stored(path).files)
+        return await asyncio.to_thread(self._stored(path).files, confirm=True)
 
     async def _read(self, backend: Backend, request: Request, path: str) -> object:
         await self._require_readable(backend, path)

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replica.files.atomic_files import flush_directory, write_atomically
-from synod.filestore.errors import AccessDenied, ContentError, NoData
+from synod.filestore.errors import AccessDenied, ContentError, NoData, Unavailable
 from synod.filestore.remote import stat, write_bytes
 from synod.filestore.sources import Source
 from synod.metadata.storage.file_paths import STORE_ID, STORES
@@ -68,15 +68,15 @@ class ClaimDirectory:
         self._directory = StoredDirectory(root, f"{STORES}/{original}-claims", storage_options)
 
     def read(self) -> list[Claim]:
-        """Return all claims. If there is none, that takes one listing."""
-        claims = []
-        for name, file in sorted(self._directory.files(is_directory=True).items()):
-            if match := _NAME.fullmatch(name):
-                try:
-                    claims.append(Claim(match["store"], int(match["time_ms"]), file.time_ms, self._read_where(name)))
-                except NoData:  # it was dropped since the listing
-                    continue
-        return claims
+        """Return all claims."""
+        try:
+            return [
+                Claim(match["store"], int(match["time_ms"]), file.time_ms, self._read_where(name))
+                for name, file in sorted(self._directory.files(confirm=True).items())
+                if (match := _NAME.fullmatch(name))
+            ]
+        except (NoData, Unavailable) as error:  # a listed claim that cannot be read may still exist
+            raise Unavailable(f"cannot tell whether a copy of this store needs the files: {error}") from None
 
     def _read_where(self, name: str) -> str:
         file = self._directory.source.child(name)
@@ -125,7 +125,7 @@ class ClaimDirectory:
 
     def remove(self, stores: Collection[str]) -> set[str]:
         """Remove the claims of these copies, and return the ids of those that had one."""
-        matches = map(_NAME.fullmatch, self._directory.files())
+        matches = map(_NAME.fullmatch, self._directory.files(confirm=True))
         found = {match[0]: match["store"] for match in matches if match and match["store"] in stores}
         self._directory.remove(found)
         return set(found.values())

@@ -43,11 +43,11 @@ class StoredDirectory:
         fixed = self._directory.split("/")[: self._fixed_depth]
         return self._root.path is None or os.path.isdir(os.path.join(self._root.path, *fixed))
 
-    def files(self, *, is_directory: bool = False) -> dict[str, StoredFile]:
+    def files(self, *, confirm: bool = False) -> dict[str, StoredFile]:
         """Return all files by relative name, as `remote.find_files` does."""
         if self._root.path is not None:
             return dict(_walk(self._path))
-        listing = remote.find_files(self._root.child(self._directory), is_directory=is_directory)
+        listing = remote.find_files(self._root.child(self._directory), confirm=confirm)
         return {
             name: StoredFile(int(info.get("size") or 0), remote.modified_ms(info))
             for name, info in listing.items()

@@ -5,7 +5,9 @@ import shutil
 import pytest
 
 from replica.client import connect_async
+from synod.datasets.content.storage.console_client import API
 from synod.metadata import AsyncMetadata
+from tests.support.mlflow_routes import api_client
 from tests.support.space import fetch, train
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
@@ -37,3 +39,35 @@ async def test_a_copy_claims_its_files_once_the_storage_answers_and_then_asks_no
         storage.server.refuse = lambda _request: None
         await md.gc(grace_s=0, drop_claim=copy)
     assert storage.files() == {}
+
+
+@pytest.fixture
+async def claimed(storage, tmp_path):
+    """A store with a run, whose files a copy has claimed."""
+    async with connect_async(f"file:{tmp_path}/original") as store:
+        run = await train(AsyncMetadata(store))
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    async with connect_async(f"file:{tmp_path}/copy") as store:
+        await AsyncMetadata(store).assets()
+    async with connect_async(f"file:{tmp_path}/original") as store:
+        yield AsyncMetadata(store), run
+
+
+@pytest.mark.parametrize("failing", ["-claims", ".json"])
+@pytest.mark.parametrize("storage", ["s3", "azure", "google"], indirect=True)
+async def test_a_status_404_is_not_taken_for_the_absence_of_claims(storage, claimed, failing):
+    md, run = claimed
+    storage.server.refuse = lambda request: 404 if failing in request.target else None
+    errors = (await md.delete(run.id, cascade=True)).errors
+    assert fetch(run.model) == b"weights"
+    assert "cannot tell whether a copy of this store needs" in errors[0]
+
+
+@pytest.mark.parametrize("storage", ["s3", "azure", "google"], indirect=True)
+async def test_a_console_does_not_report_a_failed_listing_as_empty(storage, claimed):
+    md, _ = claimed
+    (directory,) = {name.rpartition("/")[0] for name in storage.files() if "-claims/" in name}
+    async with api_client(storage.url, lambda *_, **__: md.store) as http:
+        assert (await http.get(f"{API}listing", params={"path": f"{directory}/none"})).json() == {}
+        storage.server.refuse = lambda request: 404 if "-claims" in request.target else None
+        assert (await http.get(f"{API}listing", params={"path": directory})).status_code == 503

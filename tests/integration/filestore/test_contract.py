@@ -178,6 +178,16 @@ async def test_listings_go_beyond_one_page(storage, console, md):
 
 @pytest.mark.heavy
 @every_storage
+def test_a_confirmed_listing_finds_files_and_their_absence(storage):
+    def list_names(path):
+        return sorted(StoredDirectory(f"{storage.url}/", path, None).files(confirm=True))
+
+    assert list_names("a/b") == []
+    storage.put({"a/b/c": b"c", "a/bb": b"bb"})
+    assert [list_names(path) for path in ("a/b", "a/bb", "a/none", "none/none")] == [["c"], [""], [], []]
+
+
+@every_storage
 async def test_deleted_runs_leave_no_files(storage, md):
     kept, deleted, collected = [await train(md, "runs") for _ in range(3)]
     assert (await md.delete(deleted.id, cascade=True)).files.count == 2

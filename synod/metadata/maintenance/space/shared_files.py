@@ -48,7 +48,7 @@ class SharedFiles:
         """Return which store may need a file at or below a path, and what to do; empty if there is none."""
         if not (claims := await self.read_claims()):
             return ""
-        files = await asyncio.to_thread(StoredDirectory(self._root, path, self._options).files)
+        files = await asyncio.to_thread(StoredDirectory(self._root, path, self._options).files, confirm=True)
         for claim in claims:
             if not any(claim.covers(file.time_ms, recorded_ms) for file in files.values()):
                 continue
