@@ -21,9 +21,10 @@ from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from synod.metadata.storage.file_paths import is_pinned, parse_path, to_location
+from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
+from synod.metadata.uploads.manifests import find_references
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""
@@ -101,27 +102,51 @@ class ProxyPaths:
             return path
         return await self.private_path(owner)
 
-    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str) -> str:
+    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str, *, is_new: bool) -> str:
         """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
         stored, generations = await self.stored_path(owner, path), itertools.count()
-        while await self.find_obstacle(txn, stored):
+        while await self.find_obstacle(txn, stored, is_new=is_new):
             if passed := await self._read_external(owner, stored):
                 txn.put(passed.key, passed.value)  # downloads read this key anyway, and see that it was written again
             stored = await self.private_path(owner, next(generations))
         return stored
 
-    async def find_obstacle(self, txn: TransactionBuilder, stored: str) -> str:
-        """Return why a path of the root must not be written, or an empty string."""
-        file = parse_path(self._root.uri_of(stored))
-        if file is None or file.kind != "mlflow":
+    async def find_obstacle(self, txn: TransactionBuilder, stored: str, *, is_new: bool = False) -> str:
+        """Return why a path of the root must not be written, or an empty string.
+
+        ``is_new`` is for a `NewFileUpload`, which itself declines a path that a version has.
+        """
+        if (file := parse_path(self._root.uri_of(stored))) is None:
             return ""
         if await self._backend.files.is_retired(txn, file):
             return "it was removed as garbage, and a late request may remove it again. Use another name"
-        # The lock reads both keys anyway. Only an upload that replaces a file asks the root for claims.
+        if file.kind != "mlflow":
+            return await self._explain_upload(txn, stored, file)
+        # The lock reads both keys anyway. Only an upload that changes a file or a version asks the root for claims.
         await txn.prefetch(registration_keys(self._backend, file))
-        if (item := await txn.peek(self._backend.keys.registration(file))) is None:
+        item = await txn.peek(self._backend.keys.registration(file))
+        if item is not None and (obstacle := await self.shared.explain(stored, _decode_time_ms(item))):
+            return obstacle
+        return "" if is_new else await self._explain_versions(txn, file)
+
+    async def _explain_upload(self, txn: TransactionBuilder, stored: str, file: FilePath) -> str:
+        """Return which store shares the directory of a native upload, whose manifest lists all that it may hold."""
+        if not await self.shared.read_claims():
             return ""
-        return await self.shared.explain(stored, msgspec.msgpack.decode(item.value, type=Registration).time_ms)
+        items = await txn.get_prefix(self._backend.keys.file_records_of(file.group)[0])
+        directory = stored.removesuffix(file.inner).removesuffix("/")
+        return await self.shared.explain(directory, min(map(_decode_time_ms, items), default=None))
+
+    async def _explain_versions(self, txn: TransactionBuilder, file: FilePath) -> str:
+        """Return which store shares a version that holds a path. It would have new files beside its old ones."""
+        ids = await find_references(self._backend, txn, file)
+        if not ids or not await self.shared.read_claims():
+            return ""
+        versions = await self._backend.assets.artifacts(ids, txn.revision)
+        for uri, time_ms in {version.uri: version.create_time_ms for version in reversed(versions)}.items():
+            if (top := self._root.path_of(uri)) and (obstacle := await self.shared.explain(top, time_ms)):
+                return obstacle
+        return ""
 
     async def version_of(self, path: str) -> tuple[Artifact, str] | None:
         """Return the version whose `VERSION_DIRECTORY` holds a path, and the name in it. Raises `MlflowError`."""
@@ -143,3 +168,7 @@ class ProxyPaths:
         if name != entry.name:
             raise invalid(f"{version.name} is the one file {entry.name!r}. Nothing was changed.")
         return top
+
+
+def _decode_time_ms(registration: KeyValue) -> int:
+    return msgspec.msgpack.decode(registration.value, type=Registration).time_ms

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
@@ -44,8 +43,6 @@ DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
 
 RECENT_RUNS_MAX: Final = 16
-
-_LOG: Final = logging.getLogger(__name__)
 
 
 class _LastUpload(NamedTuple):
@@ -208,7 +205,8 @@ class Upload:
 
     async def _store_new(self, content: bytearray, keys: list[bytes], known: KnownReads) -> None:
         create = partial(_create_file, self._root, content)
-        upload = NewFileUpload(self._backend, self._choose, lambda: asyncio.to_thread(create, self._stored))
+        choose = partial(self._choose, is_new=True)
+        upload = NewFileUpload(self._backend, choose, lambda: asyncio.to_thread(create, self._stored))
         # A deletion changes no key of a file that has no record yet, and lets a second upload create it again.
         # The kernel has the file cached, so reading it does not block.
         if await upload.run(keys, known) and not self._root.has_other_content(self._stored, content):
@@ -273,7 +271,7 @@ class Upload:
                 prefetch_edges(backend, txn, run, file, with_versions=True),
             )
 
-    async def _choose(self, txn: TransactionBuilder) -> UploadTarget:
+    async def _choose(self, txn: TransactionBuilder, *, is_new: bool = False) -> UploadTarget:
         await self._prefetch_run(txn)
         paths = ProxyPaths(self._root, self._store, txn.revision)
         found = await paths.version_of(self._path)
@@ -283,7 +281,7 @@ class Upload:
         if found or self._is_copy:
             name = ""
         elif owner is not None and name:
-            stored = await paths.upload_path(txn, owner, stored)
+            stored = await paths.upload_path(txn, owner, stored, is_new=is_new)
         await paths.scope.require(stored, write=True)
         if not (owner and name) and (obstacle := await paths.find_obstacle(txn, stored)):
             raise WrongState(f"{stored!r} was not stored: {obstacle}")
@@ -301,7 +299,7 @@ class Upload:
     async def _find_copies(
         self, txn: TransactionBuilder, paths: ProxyPaths, run: int, name: str
     ) -> dict[str, Artifact]:
-        """Find the versions that were registered from a run's path, and keep its file elsewhere."""
+        """Find the versions that were registered from a run's path, keep its file elsewhere, and may get it there."""
         backend, copies = self._backend, {}
         if (prefix := await versions_prefix(backend, txn, run)) is None:
             return {}
@@ -315,15 +313,10 @@ class Upload:
         # Not read for update: a transaction has too few conditions for all versions of a long training.
         for version in await backend.assets.artifacts(sources, txn.revision) if sources else ():
             top, inner = self._root.path_of(version.uri), relative_name(name, sources[version.id])
-            if top is not None and await paths.scope.allows(top, write=True):
-                if bool(inner) != version.uri.endswith("/"):
-                    continue
-                if obstacle := await paths.find_obstacle(txn, join(top, inner)):
-                    _LOG.warning("%s does not get the new file %r: %s", version.name, name, obstacle)
-                else:
-                    copies[join(top, inner)] = version
-            elif version.uri:
-                _LOG.warning("%s keeps its file %r, because %s is out of reach", version.name, name, version.uri)
+            if top is None or bool(inner) != version.uri.endswith("/") or not await paths.scope.allows(top, write=True):
+                continue
+            if not await paths.find_obstacle(txn, join(top, inner)):
+                copies[join(top, inner)] = version
         return copies
 
 

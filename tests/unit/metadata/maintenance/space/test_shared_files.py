@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import tempfile
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -17,9 +18,12 @@ from synod.metadata.maintenance.space.reports import describe_deletion
 from synod.metadata.model import now_ms
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.traces.store import BATCHES_MAX
+from tests.support.file_site import FileSite, Refused
+from tests.support.mlflow_routes import api_client
 from tests.support.nodes import eventually
 from tests.support.space import contents, fetch, log_model, train
 from tests.support.traces import TraceClient, span, trace_id
+from tests.unit.console.artifacts.file_layer_support import MODEL, run_with_model
 
 pytestmark = pytest.mark.heavy
 
@@ -47,6 +51,12 @@ def stores(tmp_path, root):
         ):
             yield http
 
+    @asynccontextmanager
+    async def site(name):
+        store = connect_async(f"file:{tmp_path / name}")
+        async with api_client(root, lambda *_, **__: store) as http:
+            yield FileSite(http, AsyncMetadata(store), root, tempfile.mkdtemp(dir=tmp_path))
+
     async def copy(source, name):
         """Copy a store, read from the copy, and return its id once the storage's clock has advanced."""
         shutil.rmtree(tmp_path / name, ignore_errors=True)
@@ -57,7 +67,7 @@ def stores(tmp_path, root):
             await eventually(lambda: clock.touch() or clock.stat().st_mtime * 1000 > opened_ms + 1, "a later time")
             return await md.backend.files.identity.read()
 
-    return SimpleNamespace(open=open_store, serve=serve, copy=copy)
+    return SimpleNamespace(open=open_store, serve=serve, site=site, copy=copy)
 
 
 @pytest.fixture
@@ -229,6 +239,26 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
         (await http.delete(f"{urls[0]}-2")).raise_for_status()
     async with stores.serve(reader) as http:
         assert [(await http.get(url)).content for url in urls] == [b"shared"] * 2
+
+
+@pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
+@pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
+async def test_a_shared_version_keeps_exactly_its_files(stores, writer, reader, kind, caplog):
+    async with stores.site("original") as site:
+        run = await run_with_model(site, kind)
+        version = await site.register(run, "model")
+    await stores.copy("original", "copy")
+    later = {"added": b"added", "MLmodel": b"replaced"}
+    async with stores.site(writer) as site:
+        for name, content in later.items():
+            await site.put(run, f"model/{name}", content)
+        assert (await site.tree(run, "model"), await site.version(version)) == (MODEL | later, MODEL)
+        with pytest.raises(Refused, match="may need it"):
+            await site.file("PUT", f"{await site.download_uri(version)}/MLmodel", b"direct")
+        assert await site.version(await site.register(run, "model")) == MODEL | later
+    async with stores.site(reader) as site:
+        assert await site.version(version) == MODEL
+    assert "WARNING" not in caplog.text
 
 
 async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, monkeypatch):
