@@ -180,11 +180,10 @@ def _find_confirmed(source: Source) -> dict[str, Info]:
 
 def _has_no_files(source: Source, path: str) -> bool:
     """Return True if the listing of a path, or else of the nearest directory above it, shows no file there."""
-    system, listed, missing = source.filesystem()[0], path, ""
-    while True:
+    system, listed, missing, listing = source.filesystem()[0], path, "", None
+    while listing is None:
         try:
             listing = source.retry(partial(system.ls, listed, detail=True))
-            break
         except NoData:
             if "/" not in listed:
                 raise

@@ -76,9 +76,9 @@ class Backend:
             log=log,
         )
         self.promotions = PromotionStore(db, log, self.assets, self.aliases, self.models)
-        self.protection = VersionProtection(db, self.types)
+        self.protection = VersionProtection(db, self.types, self.claimant)
         copier = VersionCopier(db, partial(find_mounting_run, db))
-        self.pin_guard = PinGuard(db, self.assets, self.aliases, self.models, copier)
+        self.pin_guard = PinGuard(db, self.assets, self.aliases, self.models, copier, claimant=self.claimant)
         db.guard_registry = self.pin_guard.apply
         self.alias_protection = AliasProtection(db, self.assets, self.aliases, self.pin_guard)
         self.chunks = ChunkReader(db)

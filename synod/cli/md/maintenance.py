@@ -49,7 +49,7 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Print what there 
 def check(*, with_files: bool, artifacts: str | None, at: int | None, as_json: bool, **connection: Any) -> None:
     """Check the store's consistency: dangling edges, stale index entries, duplicate names, version gaps and more.
 
-    Without --files, files that are missing on this machine give a warning, and object stores are not contacted.
+    Without --files, files that are missing on this machine give a warning, and those in object stores are not checked.
     """
     from synod.metadata.assets.stored_files import describe_empty_models
     from synod.metadata.maintenance.check import check as check_keys

@@ -15,6 +15,7 @@ from replica.client import KeyValue
 from synod.metadata.assets.version_copier import VersionCopier
 from synod.metadata.model import ARCHIVED, PUBLISHED, Artifact, Promotion, Version, asset_name_of, now_ms
 from synod.metadata.model.errors import InvalidValue, WrongState, missing_object
+from synod.metadata.objects.claimant import Claimant
 from synod.metadata.storage.codec import decode_object, encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import (
@@ -34,8 +35,11 @@ ROLLBACKS_MAX: Final = 32
 class PinEditor:
     """Adds changes to a maintainer's transaction that has read ``policy`` for update."""
 
-    def __init__(self, db: Database, copier: VersionCopier, txn: TransactionBuilder, policy: ProtectionPolicy) -> None:
+    def __init__(
+        self, db: Database, copier: VersionCopier, claimant: Claimant, txn: TransactionBuilder, policy: ProtectionPolicy
+    ) -> None:
         self._db, self._keys, self._copier, self._txn, self._policy = db, db.pins.keys, copier, txn, policy
+        self._claimant = claimant
         self._records: dict[int, PinnedVersion | None] = {}
 
     async def record(self, identity: int) -> PinnedVersion | None:
@@ -103,6 +107,8 @@ class PinEditor:
                 raise WrongState(f"another version was pinned as {version.name}: register this one again")
             record = await self._copier.write_copy(self._txn, version)
             self._write(self._keys.number_of(version), b"%d" % identity)
+        elif record.copy:  # it may be inherited
+            await self._claimant.require_claim(f"pin {version.name}")
         record = record.with_fields(state=live.state)
         self.rewrite(identity, replace(record, holders=(*record.holders, pin.name), released_ms=0))
         return PinTarget(identity, version.version, record.digest)

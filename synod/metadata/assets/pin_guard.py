@@ -17,6 +17,7 @@ from synod.metadata.assets.version_copier import VersionCopier
 from synod.metadata.assets.versions import AssetStore
 from synod.metadata.model import ACTIVE_STAGES, PURGED, Artifact, asset_name_of
 from synod.metadata.model.errors import Protected, pinned_version
+from synod.metadata.objects.claimant import Claimant
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.pin_records import (
     AliasMove,
@@ -38,16 +39,24 @@ class PinGuard:
     """Checks the `TransactionBuilder.registry_changes` of one store."""
 
     def __init__(
-        self, db: Database, assets: AssetStore, aliases: AliasStore, models: ModelStore, copier: VersionCopier
+        self,
+        db: Database,
+        assets: AssetStore,
+        aliases: AliasStore,
+        models: ModelStore,
+        copier: VersionCopier,
+        *,
+        claimant: Claimant,
     ) -> None:
         self._db, self._pins = db, db.pins
         self._assets, self._aliases, self._models = assets, aliases, models
-        self.copier = copier
+        self.copier, self.claimant = copier, claimant
         self._order = RequestOrder(db, aliases)
 
     async def editor(self, txn: TransactionBuilder) -> PinEditor:
         """Return an editor for a transaction that changes only pins."""
-        return PinEditor(self._db, self.copier, txn, await self._pins.policy_for_update(txn) or ProtectionPolicy())
+        policy = await self._pins.policy_for_update(txn) or ProtectionPolicy()
+        return PinEditor(self._db, self.copier, self.claimant, txn, policy)
 
     async def apply(self, txn: TransactionBuilder) -> None:
         """Add the changes of pins to a transaction. Raises `Protected`, `Superseded`, `WrongState`, `InvalidValue`."""

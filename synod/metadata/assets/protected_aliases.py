@@ -71,6 +71,7 @@ class AliasProtection:
             raise Unsupported("protecting aliases needs a cluster: a local store has no maintainers or writers")
         if identity.required and identity.feature_level < LEVEL_5:
             raise Unsupported(f"protecting aliases needs feature level {LEVEL_5}: upgrade all replicas first")
+        await self._guard.claimant.require_claim(f"protect {rule.label}")
         if not identity.required and self._db.artifact_root.is_cluster:
             logger.warning("every client counts as a maintainer until `synod auth enable`")
         revision = await self._db.revision()

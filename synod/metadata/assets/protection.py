@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from replica.client.auth import ALL_KEYS, PROTECTED_PREFIX
 from synod.metadata.model import MODEL_TYPE
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.claimant import Claimant
 from synod.metadata.objects.file_registry import reference_of
 from synod.metadata.objects.types import TypeCatalog
 from synod.metadata.storage.batching import batched
@@ -24,8 +25,8 @@ BATCH_VERSIONS: Final = 32
 class VersionProtection:
     """Reads and changes the setting."""
 
-    def __init__(self, db: Database, types: TypeCatalog) -> None:
-        self._db, self._keys, self._types = db, db.keys, types
+    def __init__(self, db: Database, types: TypeCatalog, claimant: Claimant) -> None:
+        self._db, self._keys, self._types, self._claimant = db, db.keys, types, claimant
 
     async def freeze_versions(self, enabled: bool | None = True) -> bool:
         """Make consoles refuse, or allow again, the uploads and deletions that would change the files of a version.
@@ -40,6 +41,8 @@ class VersionProtection:
             return await self.is_enabled()
         if not isinstance(enabled, bool):
             raise InvalidValue(f"the protection of versions is True or False, not {enabled!r}")
+        if enabled:
+            await self._claimant.require_claim("freeze versions")
 
         async def build(txn: TransactionBuilder) -> None:
             await self._write_policy(txn, enabled=enabled)

@@ -4,7 +4,7 @@ It reads the whole store at one revision and reports every broken invariant: one
 or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
 running-state keys; metrics without an owner; undecodable values. It is written from the documented layout,
 independently of the code that writes. It keeps ids and edges in memory, but not objects. `pin_check` adds the aliases
-and stages that differ from their pins.
+and stages that differ from their pins, and `Claimant` the roots in which a copy lacks its claim.
 """
 
 from __future__ import annotations
@@ -116,8 +116,8 @@ async def check(
         if isinstance(error, StaleRevision):
             raise
         report.add(f"the protected aliases and stages cannot be compared with their pins: {error}")
-    for mismatch in report.pin_mismatches:
-        report.add(mismatch)
+    for fault in (*report.pin_mismatches, *(await backend.claimant.find_unclaimed()).values()):
+        report.add(fault)
     return report
 
 

@@ -2,6 +2,7 @@
 
 The first client that opens a copy finds the roots that hold those files, and records them in the copy. Every client
 that opens it then writes the claim into those that it reaches itself. A root behind a console is left to that console.
+A client that cannot write a claim tries again until it is closed, and meanwhile promises to keep no file.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import Compare, KeyValue, Put
-from replica.client.errors import PermissionDenied, StorageFull, SynodError
+from replica.client.errors import Closed, PermissionDenied, StorageFull, SynodError
+from replica.client.transport.background import spawn_background
 from replica.files.scratch_files import is_in_scratch_directory
 from replica.system.platforms import native_path
 from synod.metadata.model import now_ms
-from synod.metadata.model.errors import logger
+from synod.metadata.model.errors import WrongState
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from synod.metadata.storage.codec import encode
@@ -30,6 +32,8 @@ from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pin
 from synod.metadata.storage.identity import StoreIdentity
 
 FORMAT: Final = 1
+
+RETRY_S: Final = 30.0
 
 
 class Inheritance(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,6 +47,16 @@ class Inheritance(msgspec.Struct, frozen=True, kw_only=True):
     """As `FilePath.root`."""
     claimed: list[str] = []
     """The object stores among them that have the claim, and so need no request. Directories are always checked."""
+    revision: int = 0
+    """At which it was first opened. Other stores may have the runs that were created until then."""
+
+
+class _Outcome(msgspec.Struct):
+    """The roots that an attempt has left without a claim."""
+
+    errors: dict[str, str] = {}
+    empty: list[str] = []
+    unreached: list[str] = []
 
 
 class Claimant:
@@ -52,24 +66,73 @@ class Claimant:
         self._db, self._identity = db, identity
         self.served_root = ""
         """Set by a console: the URI of its root, which it reaches directly."""
+        self.inheritance: Inheritance | None = None
+        """Known once a copy is open, unless it has no file."""
+        self._retrying: asyncio.Task[None] | None = None
 
     async def claim_at_open(self, seed: KeyValue) -> None:
         """The `Database.on_open` of a store. It raises nothing, since it may be part of a logging call."""
         self._identity.learn(seed.value)
+        if await self._needs_retry():
+            self._retrying = spawn_background(asyncio.get_running_loop(), self._retry(), "claim inherited files")
+
+    async def _retry(self) -> None:
+        while True:
+            await asyncio.sleep(RETRY_S)
+            if not await self._needs_retry():
+                return
+
+    async def _needs_retry(self) -> bool:
+        """Make an attempt, and return True if a later one may claim more."""
         try:
-            problems = await self._claim((), None, is_renewal=False)
+            outcome = await self._claim()
         except SynodError as error:
-            problems = [error.reason]
-        for problem in problems:
-            logger.warning("this store is a copy, and has not yet claimed the files that it shares: %s", problem)
+            return not isinstance(error, Closed)
+        return bool(outcome.errors or outcome.empty)
 
     async def renew(self, roots: Collection[str], storage_options: Mapping[str, Any] | None) -> list[str]:
         """Find the inherited files again, and claim them, also in the ``roots`` of a collection. Returns the errors.
 
         The store's identity must have been read.
         """
-        problems = await self._claim(roots, storage_options, is_renewal=True)
-        return [f"the files that this copy shares were not claimed: {problem}" for problem in problems]
+        return list((await self._describe(await self._claim(roots, storage_options, is_renewal=True))).values())
+
+    async def find_unclaimed(self) -> dict[str, str]:
+        """Try to claim, and return a fault for each root that still lacks the claim."""
+        await self._db.open_nearby()
+        return await self._describe(await self._claim())
+
+    async def require_claim(self, action: str) -> None:
+        """Raise `WrongState` if another store may remove this one's files from its artifact root."""
+        if (faults := await self.find_unclaimed()) and (fault := faults.get(await self._own_root())):
+            raise WrongState(f"cannot {action}: {fault}. Nothing was changed")
+
+    async def _describe(self, outcome: _Outcome) -> dict[str, str]:
+        """Return the faults by root. A directory that neither this machine nor a console has is another machine's."""
+        reasons = dict(outcome.errors)
+        for root in outcome.unreached:
+            advice = f"run `synod md gc --artifacts {root}` on this store, where you can write there"
+            if await self._is_served(root):
+                if reason := await self._ask_console(root):
+                    reasons[root] = f"{reason}. Start a console of this store, or {advice}"
+            elif not root.startswith("/"):
+                reasons[root] = advice
+        return {
+            root: f"this copy of a store has not claimed its files in {root}, so its original may remove them: {why}"
+            for root, why in reasons.items()
+        }
+
+    async def _ask_console(self, root: str) -> str:
+        """Return why a served root is not known to have the claim. The store's own console writes it when asked."""
+        from synod.filestore.errors import ContentError
+        from synod.metadata.storage.claims import ClaimDirectory
+
+        options = (await self._db.artifact_root.locate()).options
+        try:
+            claims = await asyncio.to_thread(ClaimDirectory(root, self._identity.original, options).read)
+        except (ContentError, OSError) as error:
+            return str(error)
+        return "" if any(claim.store == self._identity.id for claim in claims) else "no console has written the claim"
 
     def _must_claim(self) -> bool:
         """Return False for an original, and for the temporary store from which a backup is read or rehearsed."""
@@ -78,39 +141,34 @@ class Claimant:
             return False
         return not is_in_scratch_directory(identity.directory)
 
-    async def _claim(self, named: Collection[str], options: Mapping[str, Any] | None, *, is_renewal: bool) -> list[str]:
+    async def _claim(
+        self, named: Collection[str] = (), options: Mapping[str, Any] | None = None, *, is_renewal: bool = False
+    ) -> _Outcome:
+        outcome = _Outcome()
         if not self._must_claim():
-            return []
+            return outcome
         (item,) = await self._db.fetch_nearby([self._db.keys.inheritance])
         record = stored = self._decode(item)
         if record is None or is_renewal:
-            time_ms = record.time_ms if record else now_ms()
+            first = Inheritance(store=self._identity.id, time_ms=now_ms(), roots=[], revision=self._db.newest_revision)
             if (roots := await self._find_roots()) is None:
-                return []
-            record = Inheritance(store=self._identity.id, time_ms=time_ms, roots=roots)
-        # The same directory may have held an earlier copy, whose claim covers less. A cluster's name tells its backup.
-        since_ms = record.time_ms if self._identity.directory else 0
-        claimed, problems = set(stored.claimed if stored else ()), []
+                return outcome
+            record = replace(record or self.inheritance or first, roots=roots)
+        self.inheritance, claimed = record, set(record.claimed)
         for root in await self._with_own_root(record.roots):
             try:
-                if (is_renewal or root not in claimed) and await self._reaches(root, named):
-                    is_written = await asyncio.to_thread(self._write, root, options, record.time_ms, since_ms)
-                    if is_written and not root.startswith("/"):
+                if not await self._reaches(root, named):
+                    outcome.unreached += {root} - claimed
+                elif is_renewal or root not in claimed:
+                    if not await asyncio.to_thread(self._write, root, options, record.time_ms):
+                        outcome.empty.append(root)
+                    elif not root.startswith("/"):
                         claimed.add(root)
             except Exception as error:  # noqa: BLE001 - a file system's driver may raise anything
-                problems.append(f"{root}: {error}")
+                outcome.errors[root] = str(error)
         if (record := replace(record, claimed=sorted(claimed))) != stored:
             await self._store(record, item)
-        if stored is None or is_renewal:
-            await self._warn_of_buckets({root for root in record.roots if not root.startswith("/")} - claimed)
-        return problems
-
-    async def _warn_of_buckets(self, unclaimed: set[str]) -> None:
-        """Name the object stores that neither this process nor a console will claim."""
-        if (record := await self._db.artifact_root.recorded(refresh=False)) and record.consoles:
-            unclaimed = unclaimed - {record.root}
-        for root in sorted(unclaimed):
-            logger.warning("this store is a copy. To claim its files in %s, run `synod md gc --artifacts` on it", root)
+        return outcome
 
     def _decode(self, item: KeyValue | None) -> Inheritance | None:
         with suppress(msgspec.MsgspecError):
@@ -160,10 +218,13 @@ class Claimant:
         is_missing = not await asyncio.to_thread(all, map(os.path.isdir, directories))
         return [*roots, own] if is_missing and own.startswith("/") and own not in roots else roots
 
+    async def _is_served(self, root: str) -> bool:
+        record = await self._db.artifact_root.recorded(refresh=False)
+        return record is not None and bool(record.consoles) and root == to_location(record.root)
+
     async def _reaches(self, root: str, named: Collection[str]) -> bool:
         """Return True if this process may write a claim into a root. A record alone sends it to no server."""
-        record = await self._db.artifact_root.recorded(refresh=False)
-        is_served = record is not None and bool(record.consoles) and root == to_location(record.root)
+        is_served = await self._is_served(root)
         is_own, is_named = root == await self._own_root(), bool(self.served_root or os.environ.get(ROOT_VARIABLE))
         if not root.startswith("/"):
             return (is_own and is_named) or (not is_served and (is_own or root in named))
@@ -171,11 +232,13 @@ class Claimant:
             _is_usable, native_path(root), is_root=is_own or root in named, is_served=is_served and not self.served_root
         )
 
-    def _write(self, root: str, options: Mapping[str, Any] | None, time_ms: int, since_ms: int) -> bool:
+    def _write(self, root: str, options: Mapping[str, Any] | None, time_ms: int) -> bool:
         from synod.metadata.storage.claims import ClaimDirectory
 
         identity = self._identity
         where = f"{socket.gethostname()}:{identity.directory}" if identity.directory else self._db.store.cluster
+        # The same directory may have held an earlier copy, whose claim covers less. A cluster's name tells its backup.
+        since_ms = time_ms if identity.directory else 0
         return ClaimDirectory(root, identity.original, options).add(identity.id, time_ms, where, since_ms=since_ms)
 
 

@@ -7,6 +7,7 @@ import pytest
 from replica.client import connect_async
 from synod.datasets.content.storage.console_client import API
 from synod.metadata import AsyncMetadata
+from synod.metadata.maintenance.check import check
 from tests.support.mlflow_routes import api_client
 from tests.support.space import fetch, train
 
@@ -14,7 +15,7 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("storage", ["s3", "azure", "google"], indirect=True)
-async def test_a_copy_claims_its_files_once_the_storage_answers_and_then_asks_no_more(storage, tmp_path, caplog):
+async def test_a_copy_claims_its_files_once_the_storage_answers_and_then_asks_no_more(storage, tmp_path):
     async def read_copy():
         async with connect_async(f"file:{tmp_path}/copy") as store:
             await AsyncMetadata(store).assets()
@@ -23,8 +24,8 @@ async def test_a_copy_claims_its_files_once_the_storage_answers_and_then_asks_no
         run = await train(AsyncMetadata(store))
     shutil.copytree(tmp_path / "original", tmp_path / "copy")
     storage.server.refuse = lambda _request: 403
-    await read_copy()
-    assert "has not yet claimed" in caplog.text
+    async with connect_async(f"file:{tmp_path}/copy") as store:
+        assert "has not claimed" in (await check(store)).faults[0]
     storage.server.refuse = (requests := []).append
     await read_copy()
     requests.clear()
@@ -71,3 +72,15 @@ async def test_a_console_does_not_report_a_failed_listing_as_empty(storage, clai
         assert (await http.get(f"{API}listing", params={"path": f"{directory}/none"})).json() == {}
         storage.server.refuse = lambda request: 404 if "-claims" in request.target else None
         assert (await http.get(f"{API}listing", params={"path": directory})).status_code == 503
+
+
+@pytest.mark.parametrize("storage", ["azure"], indirect=True)
+async def test_a_bucket_that_no_client_of_a_copy_names_is_a_fault(storage, tmp_path, monkeypatch):
+    async with connect_async(f"file:{tmp_path}/original") as store:
+        await train(AsyncMetadata(store))
+    monkeypatch.delenv("SYNOD_ARTIFACTS")
+    async with connect_async(f"file:{shutil.copytree(tmp_path / 'original', tmp_path / 'copy')}") as store:
+        (fault,) = (await check(store)).faults
+        assert f"synod md gc --artifacts {storage.url}/" in fault
+        assert not (await AsyncMetadata(store).gc(artifacts=storage.url)).errors
+        assert not (await check(store)).faults

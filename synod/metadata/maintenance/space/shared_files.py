@@ -37,24 +37,30 @@ class SharedFiles:
         """Return the claims of other copies. Until a copy adopts its original, its own stand for what that needs."""
         await self._identity.read()
         claims = await asyncio.to_thread(self._reader.read, self._root)
-        if own := self._reader.read_own(self._root):
+        if own := self._reader.read_own(self._root) or self._unwritten_claims():
             if self._adopted is None:
                 self._adopted = await Adoptions(self._backend).read()
             if self._identity.original not in self._adopted:
                 return claims + own
         return claims
 
+    def _unwritten_claims(self) -> list[Claim]:
+        """Return the claim that this store has yet to write, if any. The original needs its files meanwhile too."""
+        record = self._backend.claimant.inheritance
+        return [Claim(record.store, record.time_ms, 0, "")] if record and self._root in record.roots else []
+
     async def explain(self, path: str, recorded_ms: int | None = None) -> str:
         """Return which store may need a file at or below a path, and what to do; empty if there is none."""
         if not (claims := await self.read_claims()):
             return ""
         files = await asyncio.to_thread(StoredDirectory(self._root, path, self._options).files, confirm=True)
-        for claim in claims:
-            if not any(claim.covers(file.time_ms, recorded_ms) for file in files.values()):
-                continue
-            if claim.store == self._identity.id:
-                advice = f"If that is gone, run `synod md gc --adopt {self._identity.original}`"
-                return f"the store of which this one is a copy may need it. {advice}"
-            advice = f"If that is gone, run `synod md gc --drop-claim {claim.store}`"
-            return f"a copy of this store ({claim.where}) may need it. {advice}"
-        return ""
+        covering = (claim for claim in claims for file in files.values() if claim.covers(file.time_ms, recorded_ms))
+        return next(map(self.describe, covering), "")
+
+    def describe(self, claim: Claim) -> str:
+        """Return which store a claim stands for, and what to do if that is gone."""
+        if claim.store == self._identity.id:
+            advice = f"If that is gone, run `synod md gc --adopt {self._identity.original}`"
+            return f"the store of which this one is a copy may need it. {advice}"
+        advice = f"If that is gone, run `synod md gc --drop-claim {claim.store}`"
+        return f"a copy of this store ({claim.where}) may need it. {advice}"
