@@ -15,6 +15,7 @@ from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
+from synod.metadata.assets.file_tree import overlap
 from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
@@ -24,7 +25,7 @@ from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_
 from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
-from synod.metadata.uploads.manifests import find_references
+from synod.metadata.uploads.manifests import find_references, read_registrations
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""
@@ -119,23 +120,39 @@ class ProxyPaths:
         if (file := parse_path(self._root.uri_of(stored))) is None:
             return ""
         if await self._backend.files.is_retired(txn, file):
-            return "it was removed as garbage, and a late request may remove it again. Use another name"
+            return "it was deleted or removed as garbage, and a late request may remove it again. Use another name"
         if file.kind != "mlflow":
-            return await self._explain_upload(txn, stored, file)
+            return await self.find_sharer(txn, stored.removesuffix(file.inner).removesuffix("/"))  # it has one manifest
+        is_inherited = file.is_in_run_directory and await self._is_inherited(txn, file)
+        if is_inherited and (claims := await self.shared.read_claims()):  # the original may upload the same name
+            return self.shared.describe(claims[0])
         # The lock reads both keys anyway. Only an upload that changes a file or a version asks the root for claims.
         await txn.prefetch(registration_keys(self._backend, file))
-        item = await txn.peek(self._backend.keys.registration(file))
-        if item is not None and (obstacle := await self.shared.explain(stored, _decode_time_ms(item))):
-            return obstacle
+        if (item := await txn.peek(self._backend.keys.registration(file))) is not None:
+            recorded_ms = msgspec.msgpack.decode(item.value, type=Registration).time_ms
+            if obstacle := await self.shared.explain(stored, recorded_ms):
+                return obstacle
         return "" if is_new else await self._explain_versions(txn, file)
 
-    async def _explain_upload(self, txn: TransactionBuilder, stored: str, file: FilePath) -> str:
-        """Return which store shares the directory of a native upload, whose manifest lists all that it may hold."""
+    async def find_sharer(self, txn: TransactionBuilder, stored: str) -> str:
+        """Return which other store may need a file at or below a path of the root, or an empty string."""
         if not await self.shared.read_claims():
             return ""
+        if (file := parse_path(self._root.uri_of(stored))) is None:
+            return await self.shared.explain(stored)
+        if await self._is_inherited(txn, file):  # also the original's later files
+            return await self.shared.explain(stored, 0)
         items = await txn.get_prefix(self._backend.keys.file_records_of(file.group)[0])
-        directory = stored.removesuffix(file.inner).removesuffix("/")
-        return await self.shared.explain(directory, min(map(_decode_time_ms, items), default=None))
+        registrations = read_registrations(items, file.directory)
+        times = (each.time_ms for inner, each in registrations.items() if overlap(inner, file.inner))
+        return await self.shared.explain(stored, min(times, default=None))
+
+    async def _is_inherited(self, txn: TransactionBuilder, file: FilePath) -> bool:
+        """Return True if this store is a copy, and its original has the run or logged model of a directory too."""
+        if (inheritance := self._backend.claimant.inheritance) is None or file.kind != "mlflow":
+            return False
+        owner = await txn.peek(registration_keys(self._backend, file)[0])
+        return owner is not None and owner.create_revision <= inheritance.revision
 
     async def _explain_versions(self, txn: TransactionBuilder, file: FilePath) -> str:
         """Return which store shares a version that holds a path. It would have new files beside its old ones."""
@@ -168,7 +185,3 @@ class ProxyPaths:
         if name != entry.name:
             raise invalid(f"{version.name} is the one file {entry.name!r}. Nothing was changed.")
         return top
-
-
-def _decode_time_ms(registration: KeyValue) -> int:
-    return msgspec.msgpack.decode(registration.value, type=Registration).time_ms

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 from cachetools import LRUCache
 
 from replica.client.errors import SynodError
+from replica.system.platforms import native_path
 from synod.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
 from synod.console.artifacts.tree import RunTrees
 from synod.console.mlflow.hashing import BlockHasher, DigestTasks
@@ -28,14 +29,15 @@ from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.objects.file_registry import Content
 from synod.metadata.runs.lifecycle.records import KEY_TAG
-from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.storage.file_paths import FilePath, parse_path, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.replacements import is_uploaded_spans, note_replacement
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
-from synod.metadata.uploads.files import require_write_access, unregister_model_files
-from synod.metadata.uploads.manifests import check_deletion, follow_deletion, versions_prefix
+from synod.metadata.uploads.files import require_write_access, unregister_deleted
+from synod.metadata.uploads.manifests import check_deletion, follow_deletion, source_of, versions_prefix
 from synod.metadata.uploads.new_files import NewFileUpload
 from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
@@ -106,21 +108,34 @@ class ArtifactUploads:
             is_above_groups = parse_path(f"/{path}") is None and await self._is_directory(path)
             if is_above_groups and await _protects_files(backend, revision):
                 raise WrongState(f"the store protects its versions, which {path!r} may hold. Nothing was deleted")
+        reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         for each in stored:
             await paths.scope.require(each, write=True)
-            if obstacle := await paths.shared.explain(each):
+            if obstacle := await paths.find_sharer(reading, each):
                 raise WrongState(f"{path!r} was not deleted: {obstacle}")
         groups = [group for each in stored if (group := parse_path(self._root.uri_of(each)))]
-        reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         held = [group for group in groups if await check_deletion(backend, reading, group)]
         if run:
             await _forget_files(store.metadata, run, name, revision)
         for group in held:
             await follow_deletion(backend, group)
+        await self._remove(store, stored, groups, revision)
+
+    async def _remove(self, store: MlflowStore, stored: list[str], groups: list[FilePath], revision: int) -> None:
+        """Remove paths of the root, without harm to the uploads that overlap the deletion or follow it."""
+        backend = store.metadata.backend
+        for group in () if self._root.is_local else groups:
+            if group.kind == "upload" or group.is_in_run_directory:  # a logged model has no other place for a file
+                directory = StoredDirectory(group.root, join(group.directory, group.inner), None)
+                names = await asyncio.to_thread(directory.files, confirm=True)
+                await backend.files.retire(group, (join(group.inner, name) for name in names))
         for each in stored:
             await asyncio.to_thread(self._root.delete, each)
         for group in groups:
-            await unregister_model_files(backend, group, revision)
+            for file in await unregister_deleted(backend, group, revision):
+                path = self._root.path_of(source_of(file).uri)
+                if path and not await self._stat(path):
+                    await self.delete(store, path)
 
     async def _stored_paths(
         self, paths: ProxyPaths, backend: Backend, owner: RunPath, path: str, revision: int
@@ -207,9 +222,9 @@ class Upload:
         create = partial(_create_file, self._root, content)
         choose = partial(self._choose, is_new=True)
         upload = NewFileUpload(self._backend, choose, lambda: asyncio.to_thread(create, self._stored))
-        # A deletion changes no key of a file that has no record yet, and lets a second upload create it again.
+        # A deletion changes no key of a file that has no record yet. A second upload may even have created it again.
         # The kernel has the file cached, so reading it does not block.
-        if await upload.run(keys, known) and not self._root.has_other_content(self._stored, content):
+        if await upload.run(keys, known) and _has_content(upload.created, content):
             self._remember(upload.known)
             return
         created = self._stored if upload.created else ""
@@ -345,6 +360,13 @@ def _create_file(root: ArtifactRoot, content: bytearray, path: str) -> Content |
         return _commit_content(root.create_exclusive(path), content)
     except FileExistsError:
         return None
+
+
+def _has_content(uri: str, content: bytearray) -> bool:
+    """Return True if a local file exists with these bytes."""
+    with suppress(OSError), open(native_path(to_location(uri)), "rb", buffering=0) as file:
+        return file.read(len(content) + 1) == content
+    return False
 
 
 def _commit_content(pending: PendingFile, content: bytearray) -> Content:

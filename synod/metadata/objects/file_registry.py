@@ -6,29 +6,32 @@ All are keyed by file group, and change in the transaction that changes the arti
 - a *reference* says that an artifact's URI points into the group, or at the directory of its run or store;
 - a *release* says when the artifact that brought some files was deleted or purged;
 - a *condemnation* says that files of the group are being removed, or were. Every new reference compares it;
-- a *retirement* says that an object store was asked to remove one of MLflow's paths. Nothing is uploaded there again.
+- a *retirement* says that an object store was asked to remove a path that MLflow's clients can write. Nothing is
+  uploaded there again.
 
 A *pin* suspends condemnations while a backup runs.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
 import msgspec
 
-from replica.client import KeyValue
+from replica.client import Compare, KeyValue, Put
 from replica.client.errors import NotCommitted, Overloaded
+from replica.kv.operations import Transacted, Transaction
 from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
+from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
 from synod.metadata.storage.holds import ScopedLease, new_hold_id
 from synod.metadata.storage.identity import StoreIdentity
-from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 PIN_TTL_S: Final = 60.0
 
@@ -133,12 +136,20 @@ class FileRegistry:
 
     async def is_retired(self, txn: TransactionBuilder, path: FilePath) -> bool:
         """Return True if a late request may still remove whatever is written to a path."""
-        if path.kind != "mlflow":
-            return False
         if txn.stale:  # its commit checks this, which saves every upload a read
             txn.require_unchanged(self._keys.retirement(path), 0)
             return False
         return await txn.get(self._keys.retirement(path)) is not None
+
+    async def retire(self, group: FilePath, names: Iterable[str], *conditions: Compare) -> bool:
+        """Keep uploads from these files of a group for ever. Return False if the conditions have failed."""
+        for batch in batched(names, OPERATIONS_MAX - len(conditions)):
+            puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), b"") for name in batch)
+            response = await self._db.execute(Transaction(conditions, puts))
+            assert isinstance(response, Transacted)
+            if not response.succeeded:
+                return False
+        return True
 
     def track(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject | None) -> None:
         """Update the references and releases for an object that is created, changed or deleted."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from replica.client import Compare, ConditionFailed, Delete
+from replica.client import Compare, ConditionFailed, Delete, KeyValue
 from synod.metadata.backend import Backend, BackendOwner
 from synod.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
@@ -108,13 +108,26 @@ async def record_upload(metadata: BackendOwner, run: int, name: str, uri: str, d
     await backend.db.transact("log artifact", build)
 
 
-async def unregister_model_files(backend: Backend, deleted: FilePath, revision: int) -> None:
-    """Record that a logged model's files at or below a path were deleted, so that no backup takes them for lost."""
-    if deleted.kind != "mlflow" or deleted.is_in_run_directory:
-        return
-    for item in await backend.db.read_prefix(backend.keys.file_records_of(deleted.group)[0], revision):
-        registration = msgspec.msgpack.decode(item.value, type=Registration)
-        path = parse_path(registration.uri)
-        if path is not None and deleted.inner in enclosing_paths(path.inner) and not registration.lock:
-            with suppress(ConditionFailed):  # it is being uploaded again
-                await backend.db.store.delete(item.key, if_revision=item.mod_revision)
+async def unregister_deleted(backend: Backend, deleted: FilePath, revision: int) -> list[FilePath]:
+    """End the registrations at or below a path whose files were just removed by a deletion that began at a revision.
+
+    An upload that has its lock then fails, since its bytes may be gone. A logged model's files are unregistered so that
+    no backup takes them for lost. Returns the files that were recorded meanwhile, which may be gone too.
+    """
+    db, recorded = backend.db, []
+    is_model = deleted.kind == "mlflow" and not deleted.is_in_run_directory
+    for listed in await db.read_prefix(backend.keys.file_records_of(deleted.group)[0], await db.revision()):
+        item: KeyValue | None = listed
+        while item is not None:
+            registration = msgspec.msgpack.decode(item.value, type=Registration)
+            path = parse_path(registration.uri)
+            if path is None or deleted.inner not in enclosing_paths(path.inner):
+                break
+            if not (registration.lock or (is_model and item.mod_revision <= revision)):
+                recorded += [path] if item.mod_revision > revision else []
+                break
+            with suppress(ConditionFailed):
+                await db.store.delete(item.key, if_revision=item.mod_revision)
+                break
+            item = await db.store.get(item.key)
+    return recorded

@@ -6,7 +6,7 @@ A path that has no registration, no artifact and no version has no digest to cle
    client's right to write.
 2. The storage creates the file, unless one is there.
 3. One transaction registers and records the file, on condition that nothing of step 1 has changed.
-4. The caller checks that no other bytes have taken the file's place.
+4. The caller checks that the file is still there, with its bytes.
 
 Any other outcome leaves the upload to a `FileLock`. For a directory of small files, this saves a tenth of the CPU time
 of client and servers together. It is weaker than the lock in two cases:

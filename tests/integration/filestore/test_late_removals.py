@@ -106,7 +106,7 @@ async def test_an_upload_to_a_removed_file_of_a_deleted_model_is_refused(site, m
     async with late_delete(
         site, monkeypatch, await site.md.by_external_id(external_id_of(info["model_id"])), is_resent=True
     ):
-        assert "was removed as garbage" in (await site.http.put(url, content=b"second")).text
+        assert "removed as garbage" in (await site.http.put(url, content=b"second")).text
 
 
 async def test_a_restored_file_stays(site, monkeypatch, tmp_path):
@@ -117,3 +117,18 @@ async def test_a_restored_file_stays(site, monkeypatch, tmp_path):
         async with late_delete(site, monkeypatch, (await site.md.files(site.run))["last.pt"], is_resent=True):
             assert not (await restore(site.md, tmp_path / "backup")).problems
         assert (await site.http.get(url)).content == b"same"
+
+
+@pytest.mark.parametrize("deleted", ["model/last.pt", "model"])
+async def test_an_upload_after_the_clients_own_deletion_stays(site, deleted):
+    url, requests = f"{site.url}/model/last.pt", []
+    site.server.refuse = requests.append
+    for content in (b"first", b"second"):
+        (await site.http.put(url, content=content)).raise_for_status()
+        (await site.http.delete(f"{site.url}/{deleted}")).raise_for_status()
+        assert (await site.http.get(url)).status_code == 404
+    (await site.http.put(url, content=b"third")).raise_for_status()
+    for request in [each for each in requests if each.method == "DELETE"]:
+        site.server.service.respond(request)
+    assert (await site.http.get(url)).content == b"third"
+    assert not (await site.md.check_files()).faults

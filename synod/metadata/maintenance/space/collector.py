@@ -233,7 +233,8 @@ class FileCollector:
         if not (condemned_at := await self._condemn(group, condemnation, lease)):
             return False
         must_retire = due[0].kind == "mlflow" and directory.source.path is None
-        if must_retire and not await self._retire(due[0], sizes, condemned_at):
+        held = Compare(self._keys.condemnation(group.id), "mod", "=", condemned_at)
+        if must_retire and not await self._registry.retire(due[0], sizes, held):
             return False
         await asyncio.to_thread(_remove, directory, sizes, lease)
         await self._forget(group, due, condemned_at, unlock=lease is not None)
@@ -322,17 +323,6 @@ class FileCollector:
             return 0
         assert isinstance(response, Transacted)
         return response.revision if response.succeeded else 0
-
-    async def _retire(self, group: FilePath, names: Iterable[str], condemned_at: int) -> bool:
-        """Keep uploads from these files of a group for ever. Return False if the condemnation has ended."""
-        held = Compare(self._keys.condemnation(group.group), "mod", "=", condemned_at)
-        for batch in batched(names, DELETES_MAX):
-            puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), b"") for name in batch)
-            response = await self._db.execute(Transaction((held,), puts))
-            assert isinstance(response, Transacted)
-            if not response.succeeded:
-                return False
-        return True
 
     async def _forget(self, group: FileGroup, removed: list[FilePath], condemned_at: int, *, unlock: bool) -> None:
         """Delete the records of removed files."""

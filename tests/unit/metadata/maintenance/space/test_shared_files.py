@@ -261,6 +261,26 @@ async def test_a_shared_version_keeps_exactly_its_files(stores, writer, reader, 
     assert "WARNING" not in caplog.text
 
 
+@pytest.mark.parametrize("order", [("original", "copy"), ("copy", "original")])
+async def test_both_stores_upload_a_new_name_to_an_inherited_run(stores, order):
+    async with stores.site("original") as site:
+        run = await run_with_model(site, "uploaded")
+    await stores.copy("original", "copy")
+    for name in order:
+        async with stores.site(name) as site:
+            await site.put(run, f"only in {name}", b"own")
+            await site.put(run, "new", name.encode())
+    async with stores.site("copy") as site:
+        assert await site.tree(run, "new") == b"copy"
+        with pytest.raises(Refused, match="--adopt"):
+            await site.file("DELETE", await site.uri(run, "only in original"))
+        await site.file("DELETE", await site.uri(run, "only in copy"))
+        await site.md.delete((await site.md.files(run))["new"])
+    async with stores.site("original") as site:
+        assert await site.tree(run, "new") == b"original"
+        assert set(await site.tree(run)) == {"new", "only in original", *(f"model/{name}" for name in MODEL)}
+
+
 async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, monkeypatch):
     identity = trace_id(1)
     async with stores.serve("original") as http:
