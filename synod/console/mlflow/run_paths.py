@@ -123,9 +123,8 @@ class ProxyPaths:
             return "it was deleted or removed as garbage, and a late request may remove it again. Use another name"
         if file.kind != "mlflow":
             return await self.find_sharer(txn, stored.removesuffix(file.inner).removesuffix("/"))  # it has one manifest
-        is_inherited = file.is_in_run_directory and await self._is_inherited(txn, file)
-        if is_inherited and (claims := await self.shared.read_claims()):  # the original may upload the same name
-            return self.shared.describe(claims[0])
+        if await self._is_inherited(txn, file) and (claims := await self.shared.read_claims()):
+            return self.shared.describe(claims[0])  # the original may upload the same name
         # The lock reads both keys anyway. Only an upload that changes a file or a version asks the root for claims.
         await txn.prefetch(registration_keys(self._backend, file))
         if (item := await txn.peek(self._backend.keys.registration(file))) is not None:

@@ -132,8 +132,10 @@ class TraceFiles:
         for batch in batches:
             for file in self.stored(self.batch_path(batch)):
                 require_same_store(file.location)
-                stored = file.files().values() if claims and claims.read(file.root) else ()
-                if not (claims and any(claims.covering(file.root, each.time_ms) for each in stored)):
+                if claims and claims.read(file.root):
+                    listed = file.files().items()
+                    file.remove(name for name, each in listed if not claims.covering(file.root, each.time_ms))
+                else:
                     file.remove([""])
 
     def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:

@@ -4,7 +4,9 @@ import pytest
 
 import synod
 from replica.access.teams import team_prefix
+from synod.metadata.maintenance.check import check
 from synod.metadata.model.errors import Protected
+from synod.metadata.storage.keys import Keys
 from tests.support.team_site import team_site
 from tests.unit.metadata.transfer.backup.support import content_of, files_in, train
 
@@ -53,3 +55,21 @@ def test_a_backup_and_its_rehearsal_claim_nothing(site):
     site.run("backup complete --all")
     site.run("restore complete --rehearse")
     assert claims(site) == []
+
+
+def test_the_check_asks_the_console_for_a_claim_that_this_machine_cannot_write(site, monkeypatch):
+    md = site.metadata("vision")
+    train(md, "a")
+    key = Keys(team_prefix("vision")).store_seed
+    site.admin.put(key, b"another" + site.admin.get(key).value)  # which makes it a copy
+
+    def find_faults():
+        return site.admin.call(lambda store: check(store, prefix=team_prefix("vision"))).faults
+
+    with monkeypatch.context() as patch:
+        patch.setattr("synod.metadata.objects.claimant._is_usable", lambda *_, **__: False)
+        (fault,) = find_faults()
+        assert "no console has written the claim" in fault
+    assert find_faults() == []
+    monkeypatch.setattr("synod.metadata.objects.claimant._is_usable", lambda *_, **__: False)
+    assert find_faults() == []

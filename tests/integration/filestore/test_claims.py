@@ -1,6 +1,8 @@
 """Claims in an object store."""
 
+import re
 import shutil
+from urllib.parse import unquote
 
 import pytest
 
@@ -84,3 +86,15 @@ async def test_a_bucket_that_no_client_of_a_copy_names_is_a_fault(storage, tmp_p
         assert f"synod md gc --artifacts {storage.url}/" in fault
         assert not (await AsyncMetadata(store).gc(artifacts=storage.url)).errors
         assert not (await check(store)).faults
+
+
+@pytest.mark.parametrize("storage", ["azure"], indirect=True)
+async def test_a_failed_listing_of_garbage_keeps_its_records_for_the_next_collection(storage):
+    async with connect_async("memory:") as store:
+        md = AsyncMetadata(store)
+        await md.delete((await train(md)).id, cascade=True, remove_files=False)
+        storage.server.refuse = lambda request: 404 if re.search("/[fm]-", unquote(request.target)) else None
+        assert (await md.gc(grace_s=0)).errors
+        storage.server.refuse = lambda _request: None
+        await md.gc(grace_s=0)
+    assert storage.files() == {}

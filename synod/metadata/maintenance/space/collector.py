@@ -267,7 +267,7 @@ class FileCollector:
                 or not (registered or is_in_roots(directory.location, policy.roots))
             ):
                 continue
-            if files := directory.files():
+            if files := directory.files(confirm=True):
                 return directory, [
                     {} if self._is_users(entry) else _files_of(entry, directory, files) for entry in garbage
                 ]

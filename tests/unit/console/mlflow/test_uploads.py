@@ -8,8 +8,8 @@ import pytest
 from synod.console.mlflow import uploads
 from synod.metadata.uploads.file_locks import FileLock
 from tests.support.file_site import Refused
+from tests.support.uploads import interrupt
 from tests.unit.console.artifacts.file_layer_support import site
-from tests.unit.metadata.uploads.test_new_files import interrupt
 
 __all__ = ["site"]
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import contextvars
 import errno
 import hashlib
 import os
@@ -17,6 +16,7 @@ from synod.metadata.uploads.file_locks import FileLock, UploadTarget
 from synod.metadata.uploads.files import record_upload
 from tests.support.file_site import Refused
 from tests.support.space import contents
+from tests.support.uploads import interrupt
 from tests.unit.console.artifacts.file_layer_support import site
 
 __all__ = ["site"]
@@ -28,26 +28,6 @@ async def run(site):
     run = await site.new_run()
     await site.put(run, "model/first", b"first")
     return run
-
-
-def interrupt(monkeypatch, moment, action):
-    """Await ``action`` once, just before or after the next upload without a lock creates its file."""
-    init, pending = new_files.NewFileUpload.__init__, [action]
-
-    def patched(upload, backend, choose, create):
-        async def interrupted():
-            if moment == "before" and pending:
-                await asyncio.create_task(pending.pop()(), context=context)
-            content = await create()
-            if pending:
-                await asyncio.create_task(pending.pop()(), context=context)
-            return content
-
-        init(upload, backend, choose, interrupted)
-
-    context = contextvars.copy_context()  # outside the upload's transaction
-    monkeypatch.setattr(new_files.NewFileUpload, "__init__", patched)
-    return pending
 
 
 async def assert_recorded(site, run, content):

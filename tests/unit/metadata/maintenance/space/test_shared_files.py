@@ -281,6 +281,21 @@ async def test_both_stores_upload_a_new_name_to_an_inherited_run(stores, order):
         assert set(await site.tree(run)) == {"new", "only in original", *(f"model/{name}" for name in MODEL)}
 
 
+async def test_a_copy_adds_no_file_to_an_inherited_logged_model_until_it_adopts_the_original(stores):
+    async with stores.site("original") as site:
+        uri = (await site.call("POST", "logged-models", experiment_id="0"))["model"]["info"]["artifact_uri"]
+        await site.file("PUT", f"{uri}/first", b"first")
+        original = (await site.md.usage()).store
+    await stores.copy("original", "copy")
+    async with stores.site("original") as site:
+        await site.file("PUT", f"{uri}/new", b"original")
+    async with stores.site("copy") as site:
+        with pytest.raises(Refused, match="--adopt"):
+            await site.file("PUT", f"{uri}/new", b"copy")
+        await site.md.gc(adopt=original)
+        await site.file("PUT", f"{uri}/new", b"copy")
+
+
 async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, monkeypatch):
     identity = trace_id(1)
     async with stores.serve("original") as http:
@@ -295,6 +310,21 @@ async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, 
         monkeypatch.setattr("synod.metadata.maintenance.space.traces.UNCOMMITTED_MS", -60_000)
         report = await md.gc(grace_s=0, keep_traces_s=0)
         assert (report.traces, left(report)) == (1, {"claimed": 1})
+    async with stores.serve("copy") as http:
+        assert len((await TraceClient(http).get(identity))["spans"]) == 1
+
+
+async def test_a_span_file_that_a_listing_misses_stays(stores, monkeypatch):
+    identity, files = trace_id(1), StoredDirectory.files
+    async with stores.serve("original") as http:
+        (await TraceClient(http).export(span(identity))).raise_for_status()
+    await stores.copy("original", "copy")
+    monkeypatch.setattr(
+        StoredDirectory, "files", lambda each, **options: {} if "/traces/" in each.location else files(each, **options)
+    )
+    async with stores.serve("original") as http:
+        for number in range(2, BATCHES_MAX + 3):
+            (await TraceClient(http).export(span(identity, number))).raise_for_status()
     async with stores.serve("copy") as http:
         assert len((await TraceClient(http).get(identity))["spans"]) == 1
 
