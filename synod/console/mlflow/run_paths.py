@@ -15,15 +15,17 @@ from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
+from synod.metadata.assets.file_tree import overlap
 from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.mlflow.api.errors import MlflowError, invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from synod.metadata.storage.file_paths import is_pinned, parse_path, to_location
+from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
+from synod.metadata.uploads.manifests import find_references, read_registrations
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""
@@ -101,27 +103,66 @@ class ProxyPaths:
             return path
         return await self.private_path(owner)
 
-    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str) -> str:
+    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str, *, is_new: bool) -> str:
         """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
         stored, generations = await self.stored_path(owner, path), itertools.count()
-        while await self.find_obstacle(txn, stored):
+        while await self.find_obstacle(txn, stored, is_new=is_new):
             if passed := await self._read_external(owner, stored):
                 txn.put(passed.key, passed.value)  # downloads read this key anyway, and see that it was written again
             stored = await self.private_path(owner, next(generations))
         return stored
 
-    async def find_obstacle(self, txn: TransactionBuilder, stored: str) -> str:
-        """Return why a path of the root must not be written, or an empty string."""
-        file = parse_path(self._root.uri_of(stored))
-        if file is None or file.kind != "mlflow":
+    async def find_obstacle(self, txn: TransactionBuilder, stored: str, *, is_new: bool = False) -> str:
+        """Return why a path of the root must not be written, or an empty string.
+
+        ``is_new`` is for a `NewFileUpload`, which itself declines a path that a version has.
+        """
+        if (file := parse_path(self._root.uri_of(stored))) is None:
             return ""
         if await self._backend.files.is_retired(txn, file):
-            return "it was removed as garbage, and a late request may remove it again. Use another name"
-        # The lock reads both keys anyway. Only an upload that replaces a file asks the root for claims.
+            return "it was deleted or removed as garbage, and a late request may remove it again. Use another name"
+        if file.kind != "mlflow":
+            return await self.find_sharer(txn, stored.removesuffix(file.inner).removesuffix("/"))  # it has one manifest
+        if await self._is_inherited(txn, file) and (claims := await self.shared.read_claims()):
+            return self.shared.describe(claims[0])  # the original may upload the same name
+        # The lock reads both keys anyway. Only an upload that changes a file or a version asks the root for claims.
         await txn.prefetch(registration_keys(self._backend, file))
-        if (item := await txn.peek(self._backend.keys.registration(file))) is None:
+        if (item := await txn.peek(self._backend.keys.registration(file))) is not None:
+            recorded_ms = msgspec.msgpack.decode(item.value, type=Registration).time_ms
+            if obstacle := await self.shared.explain(stored, recorded_ms):
+                return obstacle
+        return "" if is_new else await self._explain_versions(txn, file)
+
+    async def find_sharer(self, txn: TransactionBuilder, stored: str) -> str:
+        """Return which other store may need a file at or below a path of the root, or an empty string."""
+        if not await self.shared.read_claims():
             return ""
-        return await self.shared.explain(stored, msgspec.msgpack.decode(item.value, type=Registration).time_ms)
+        if (file := parse_path(self._root.uri_of(stored))) is None:
+            return await self.shared.explain(stored)
+        if await self._is_inherited(txn, file):  # also the original's later files
+            return await self.shared.explain(stored, 0)
+        items = await txn.get_prefix(self._backend.keys.file_records_of(file.group)[0])
+        registrations = read_registrations(items, file.directory)
+        times = (each.time_ms for inner, each in registrations.items() if overlap(inner, file.inner))
+        return await self.shared.explain(stored, min(times, default=None))
+
+    async def _is_inherited(self, txn: TransactionBuilder, file: FilePath) -> bool:
+        """Return True if this store is a copy, and its original has the run or logged model of a directory too."""
+        if (inheritance := self._backend.claimant.inheritance) is None or file.kind != "mlflow":
+            return False
+        owner = await txn.peek(registration_keys(self._backend, file)[0])
+        return owner is not None and owner.create_revision <= inheritance.revision
+
+    async def _explain_versions(self, txn: TransactionBuilder, file: FilePath) -> str:
+        """Return which store shares a version that holds a path. It would have new files beside its old ones."""
+        ids = await find_references(self._backend, txn, file)
+        if not ids or not await self.shared.read_claims():
+            return ""
+        versions = await self._backend.assets.artifacts(ids, txn.revision)
+        for uri, time_ms in {version.uri: version.create_time_ms for version in reversed(versions)}.items():
+            if (top := self._root.path_of(uri)) and (obstacle := await self.shared.explain(top, time_ms)):
+                return obstacle
+        return ""
 
     async def version_of(self, path: str) -> tuple[Artifact, str] | None:
         """Return the version whose `VERSION_DIRECTORY` holds a path, and the name in it. Raises `MlflowError`."""
