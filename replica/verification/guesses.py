@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Container, Sequence
-from itertools import islice
 
-from .key_facts import KeyFacts, floor_of
+from .key_facts import KeyFacts, Pin, floor_of
 from .models import Entry, Part
 from .replay import Gaps
 from .verdict import Violation
-from .write_schedule import RECENT, WriteSchedule
+from .write_schedule import WriteSchedule, keys_scheduled
 
 
 class Guesses:
@@ -29,6 +28,8 @@ class Guesses:
         """The assignments for which there is no other candidate."""
         self.facts: dict[int, KeyFacts] = {}
         """By `id` of each part that has uncertain entries."""
+        self._reserved: dict[int, tuple[KeyFacts, str]] = {}
+        """The gaps at which a key was written, and whose writers are left to the schedule."""
 
     def assign(self) -> Violation | None:
         """Assign uncertain operations to the gaps at which they must have taken effect.
@@ -51,7 +52,7 @@ class Guesses:
         for facts in open_parts:
             if (violation := self._pin(facts, owners)) is not None:
                 return violation
-        for gap, facts, entry in WriteSchedule(open_parts, self.free).run():
+        for gap, facts, entry in WriteSchedule(open_parts, self.free, self._reserved).run():
             facts.assign(gap, entry)
             self.assigned[gap] = (facts.part, entry)
         return None
@@ -78,25 +79,33 @@ class Guesses:
             else:
                 loose.append(gap)
         # The revision that a conditional put expects was probably a write of its key, even if no result shows it.
-        others = facts.expected_writes(pinned) | {gap: facts.pins[gap] for gap in loose}
-        for gap, pin in [*((gap, facts.pins[gap]) for gap in valued), *sorted(others.items())]:
-            candidates = facts.candidates(pin)
-            self._assign_latest(facts, gap, candidates[: bisect_right(candidates, gap, key=floor_of)])
+        expected = facts.expected_writes(pinned)
+        for gap in [*valued, *sorted({*expected, *loose})]:
+            for pin in filter(None, (expected.get(gap), facts.pins.get(gap))):
+                if gap in self.free:
+                    self._choose_writer(facts, gap, pin)
         return None
 
-    def _assign_latest(self, facts: KeyFacts, gap: int, candidates: Sequence[Entry]) -> None:
-        """Assign the candidate invoked last, since the others may be needed at earlier gaps."""
-        unassigned = (entry for entry in reversed(candidates) if id(entry) not in facts.assigned_entries)
-        recent = list(islice((entry for entry in unassigned if facts.fits(entry, gap)), RECENT))
-        if not recent:
+    def _choose_writer(self, facts: KeyFacts, gap: int, pin: Pin) -> None:
+        """Assign the candidate invoked last, since the others may be needed at earlier gaps.
+
+        If any write of one key will do, only reserve the gap. The schedule then chooses, and can revise its choice.
+        """
+        candidates = facts.candidates(pin)
+        latest_first = reversed(candidates[: bisect_right(candidates, gap, key=floor_of)])
+        unassigned = (entry for entry in latest_first if id(entry) not in facts.assigned_entries)
+        entry = next((entry for entry in unassigned if facts.fits(entry, gap)), None)
+        if entry is None:
             return
-        # Gaps are scarce, so a transaction is best. Plain puts may be too, and then a conditional one cannot wait.
-        plain = [entry for entry in recent if not facts.may_block(entry, gap)]
-        saving = [entry for entry in recent[:2] if facts.saves_gap(entry, gap)]
-        self._assign_gap(facts, gap, (saving or (plain if len(plain) > 1 else recent))[0])
+        (key, item), *others = pin.items.items()
+        if others or item.value is not None or not keys_scheduled(entry):
+            self._assign_gap(facts, gap, entry)
+        else:
+            self.free.claim(gap)
+            facts.assume_write(key, gap)
+            self._reserved[gap] = facts, key
 
     def _assign_gap(self, facts: KeyFacts, gap: int, entry: Entry) -> None:
-        if gap not in self.assigned:
-            self.free.claim(gap)
-            facts.assign(gap, entry)
-            self.assigned[gap] = (facts.part, entry)
+        self.free.claim(gap)
+        facts.assign(gap, entry)
+        self.assigned[gap] = (facts.part, entry)

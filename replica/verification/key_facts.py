@@ -40,6 +40,8 @@ class Jump(msgspec.Struct, eq=False):
     missing: int
     mod: int = 0
     """The key's modification revision as observed at ``first``."""
+    gap: int = 0
+    """The revision of the one missing write, if that is known and only its writer is not."""
 
 
 class KeyFacts:
@@ -92,7 +94,7 @@ class KeyFacts:
                 continue
             revision, seen = entry.place
             found = revision if seen else revision - 1  # the revision that it read, before its own writes
-            if isinstance(entry.action, Get) and entry.answer.item is None and entry.answer.failed is None:
+            if _shows_absence(entry.action, entry.answer):
                 self._absent[entry.action.key] = max(found, self._absent.get(entry.action.key, 0))
             for key, item in shown_items(entry.action, entry.answer):
                 if item.mod is None:
@@ -169,12 +171,15 @@ class KeyFacts:
             pin.items[key] = item
 
     def expected_writes(self, pinned: Container[int]) -> dict[int, Pin]:
-        """Return the unobserved writes that uncertain conditional puts expect, by gap. They are only hints."""
+        """Return the writes that uncertain conditional puts expect, by gap, with its pin's. They are only hints."""
         found: dict[int, Pin] = {}
         for entry in self.uncertain:
             put = entry.action
-            if isinstance(put, Put) and (gap := put.if_revision or 0) in self._gaps and gap not in pinned:
-                found[gap] = Pin({put.key: RecordedItem(key=put.key, mod=gap)}, entry)
+            if not isinstance(put, Put) or (gap := put.if_revision or 0) not in self._gaps:
+                continue
+            if (known := found.get(gap) or self.pins.get(gap)) or gap not in pinned:
+                items = {put.key: RecordedItem(key=put.key, mod=gap)}
+                found[gap] = Pin(items | known.items if known else items, entry)
         return found
 
     def is_quiet(self, key: str, revision: int) -> bool:
@@ -218,16 +223,6 @@ class KeyFacts:
         first, counted = (mods[index - 1], versions[mods[index - 1]][1]) if is_same_life else (create, 1)
         known = bisect_right(writes, last) - bisect_right(writes, first)
         return version - counted - known if revision > first else None
-
-    def may_block(self, entry: Entry, gap: int) -> bool:
-        """Return True if a conditional put at the gap would exclude revisions that a missing write may need."""
-        put = entry.action
-        return isinstance(put, Put) and put.if_revision is not None and (self._missing_writes(put.key, gap) or 0) > 1
-
-    def saves_gap(self, entry: Entry, gap: int) -> bool:
-        """Return True if the entry would explain missing writes of several keys at once."""
-        keys = keys_put(getattr(entry.action, "then", ()))
-        return sum(bool(self._missing_writes(key, gap)) for key in keys) > 1
 
     def candidates(self, pin: Pin) -> list[Entry]:
         """Return the uncertain entries that could have written all items of the pin, sorted by floor."""
@@ -279,10 +274,14 @@ class KeyFacts:
         self.assigned_entries.add(id(entry))
         action = entry.action
         for key in keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ())):
-            insort(self._writes[key], gap)
+            self.assume_write(key, gap)
         if isinstance(action, Put) and action.if_revision:
             seen = self._seen[action.key]
             seen[action.if_revision] = max(gap - 1, seen.get(action.if_revision, 0))
+
+    def assume_write(self, key: str, gap: int) -> None:
+        """Assume from now on that some operation put the key at the revision ``gap``."""
+        insort(self._writes[key], gap)
 
     def write_after(self, key: str, revision: int) -> int | None:
         """Return the next revision at which the key is known to have been put."""
@@ -303,11 +302,11 @@ class KeyFacts:
         following = self.write_after(action.key, action.if_revision)
         return action.if_revision < gap and (following is None or following >= gap)
 
-    def is_write(self, key: str, revision: int) -> bool:
-        """Return True if the key is known to have been put at this revision."""
+    def write_before(self, key: str, revision: int) -> int:
+        """Return the previous revision at which the key is known to have been put, or 0."""
         writes = self._writes[key]
-        index = bisect_right(writes, revision)
-        return index > 0 and writes[index - 1] == revision
+        index = bisect_left(writes, revision)
+        return writes[index - 1] if index else 0
 
     def jumps(self) -> tuple[dict[str, list[Jump]], dict[str, int]]:
         """Return each key's version jumps in revision order, and the last revision at which it was observed."""
@@ -319,7 +318,7 @@ class KeyFacts:
             for mod, (create, version, last) in sorted(versions.items()):
                 if create != creation:
                     creation = since = until = create
-                    counted = 1
+                    counted = max(1, bisect_right(known, create) - bisect_left(known, create))
                 missing = version - counted - (bisect_right(known, mod) - bisect_right(known, since))
                 if missing > 0:
                     found.setdefault(key, []).append(Jump(key, until, mod, missing, since))
@@ -351,20 +350,30 @@ def _is_complete_range(entry: Entry) -> bool:
     return not answer.more and not action.count_only and not action.limit
 
 
-def shown_items(action: Any, answer: Answer) -> Iterator[tuple[str, RecordedItem]]:
-    """Yield the items in a result with their keys, which a single-key result may omit.
+def _shows_absence(action: Any, answer: Answer) -> bool:
+    """Return True if a result shows that the operation's key did not exist."""
+    if isinstance(action, Get):
+        return answer.item is None and answer.failed is None
+    return _shown_mod(action, answer) == 0
 
-    A revision condition, whether it held or not, also reveals the key's modification revision.
-    """
+
+def _shown_mod(action: Any, answer: Answer) -> int | None:
+    """Return the modification revision that a revision condition reveals, whether it held or not."""
+    if not isinstance(action, Put | Delete) or action.if_revision is None:
+        return None
+    mod = action.if_revision if answer.failed is None else answer.detail if answer.failed == "condition" else None
+    return mod if isinstance(mod, int) else None
+
+
+def shown_items(action: Any, answer: Answer) -> Iterator[tuple[str, RecordedItem]]:
+    """Yield the items in a result with their keys, which a single-key result may omit."""
     if isinstance(action, Transaction):
         branch = action.then if answer.succeeded else action.otherwise
         for each, result in zip(branch, answer.results or (), strict=False):
             yield from shown_items(each, result)
         return
-    if isinstance(action, Put | Delete) and action.if_revision is not None:
-        mod = action.if_revision if answer.failed is None else answer.detail if answer.failed == "condition" else None
-        if isinstance(mod, int) and mod > 0:
-            yield action.key, RecordedItem(key=action.key, mod=mod)
+    if (mod := _shown_mod(action, answer)) is not None and mod > 0:
+        yield action.key, RecordedItem(key=action.key, mod=mod)
     for item in items_of(answer):
         key = item.key if item.key is not None else getattr(action, "key", None)
         if key is not None:

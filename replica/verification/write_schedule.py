@@ -2,7 +2,8 @@
 
 If a key's version rose by more than the known writes (a *jump*), each missing write needs an operation that writes the
 key and a *gap* (an unclaimed revision) between the two observations. One operation may explain jumps of several keys,
-or write one key twice, and no two operations can share a gap.
+or write one key twice, and no two operations can share a gap. A write whose revision is known, but not its value, is a
+jump with a *reserved* gap. A conditional put must be the key's first write after the revision that it expects.
 
 With puts alone, using them in order of invocation and assigning gaps by earliest deadline first finds a schedule of
 unit jobs if one exists. Transactions make it hard: two keys may have been written by one transaction or by two puts,
@@ -17,12 +18,12 @@ import heapq
 import random
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from .key_facts import Jump, KeyFacts, keys_put
 from .models import Entry
-from .operations import Add, Put, Transaction
+from .operations import Put, Transaction
 from .replay import Gaps
 
 ATTEMPTS_MAX: Final = 256
@@ -37,6 +38,9 @@ CANDIDATES_MAX: Final = 32
 
 RECENT: Final = 8
 """Number of operations that count as invoked shortly before a jump."""
+
+REACH_MIN: Final = 4
+"""Assignments on either side of a jump in its smallest neighbourhood."""
 
 RELEASED_MAX: Final = 128
 """Maximum size of a neighbourhood."""
@@ -63,8 +67,15 @@ class Assignment:
 class WriteSchedule:
     """A guess of which operations made the missing writes of some parts. Claims the gaps that it uses."""
 
-    def __init__(self, open_parts: Iterable[KeyFacts], gaps: Gaps) -> None:
+    def __init__(
+        self, open_parts: Iterable[KeyFacts], gaps: Gaps, reserved: Mapping[int, tuple[KeyFacts, str]]
+    ) -> None:
+        """``reserved`` has the key that was written at each gap that the caller has claimed for it."""
         self._gaps = gaps
+        self._reserved = {
+            gap: Jump(key, gap - 1, gap + 1, 1, facts.write_before(key, gap), gap)
+            for gap, (facts, key) in reserved.items()
+        }
         self._draw = random.Random(0)
         self._moves = MOVES_MIN
         self._jumps: dict[str, list[Jump]] = {}
@@ -83,6 +94,10 @@ class WriteSchedule:
         """The used gaps, sorted."""
         self._assigned_by_key: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         """By key, the assigned operations as sorted (floor, number, gap) triples."""
+        self._written: dict[str, list[int]] = defaultdict(list)
+        """By key, the used gaps, sorted."""
+        self._successors: dict[tuple[str, int], Assignment] = {}
+        """The assigned conditional puts, by key and expected revision."""
         for facts in open_parts:
             self._moves += MOVES_PER_ENTRY * len(facts.uncertain)
             jumps, last_seen = facts.jumps()
@@ -93,12 +108,7 @@ class WriteSchedule:
                     self._enter(facts, entry)
 
     def _enter(self, facts: KeyFacts, entry: Entry) -> None:
-        action = entry.action
-        if isinstance(action, Add | Put):
-            keys = [action.key]
-        elif isinstance(action, Transaction) and not action.conditions:
-            keys = keys_put(action.then)
-        else:
+        if not (keys := keys_scheduled(entry)):
             return
         self._entries.append((facts, entry))
         self._keys.append(Counter(keys))
@@ -106,7 +116,7 @@ class WriteSchedule:
 
     def run(self) -> Iterator[tuple[int, KeyFacts, Entry]]:
         """Yield each used gap with the operation assigned to it."""
-        everything = [jump for jumps in self._jumps.values() for jump in jumps]
+        everything = [*self._reserved.values(), *(jump for jumps in self._jumps.values() for jump in jumps)]
         self._assign(everything, 1.0)
         unexplained = deque(jump for jump in everything if jump.missing)
         while unexplained and self._moves > 0:
@@ -115,6 +125,8 @@ class WriteSchedule:
                 unexplained.extend(self._repair(jump))
                 if jump.missing and self._moves > MOVES_MIN:
                     unexplained.append(jump)  # a long history has budget left to retry it
+        for gap in self._reserved.keys() - self._placed.keys():
+            self._gaps.release(gap)
         for gap in self._order:
             yield gap, *self._entries[self._placed[gap].number]
 
@@ -124,16 +136,17 @@ class WriteSchedule:
         """Explain as many missing writes of these jumps as possible.
 
         Transactions are preferred to puts with probability ``transaction_bias``, and are used anyway if puts run out.
-        Conditional puts come before both, except for a random ``skip_share`` of them, which come last.
+        Conditional puts come before plain ones, except for a random ``skip_share`` of them, which come last.
         """
         assignments: list[Assignment] = []
         for jump in sorted(jumps, key=_last_of):
-            assignments += self._assign_conditional_puts(jump, skip_share)
-            if jump.missing and self._draw.random() < transaction_bias:
+            if self._draw.random() < transaction_bias:
                 assignments += self._assign_transactions(jump)
+            assignments += self._assign_conditional_puts(jump, skip_share)
             puts = self._puts[jump.key]
             while jump.missing and puts and puts[0][0] < jump.last:
-                floor, number = puts[0]
+                # At a reserved gap the latest put will do, which leaves the others a wider choice of gaps.
+                floor, number = puts[bisect_left(puts, (jump.last, 0)) - 1 if jump.gap else 0]
                 assignments.append(self._take(number, [jump], max(jump.first + 1, floor), jump.last - 1))
             if jump.missing:
                 assignments += self._assign_transactions(jump)
@@ -150,11 +163,20 @@ class WriteSchedule:
             if skip_share and self._draw.random() < skip_share:
                 continue
             facts, entry = self._entries[number]
-            if wanted == jump.mod or facts.is_write(jump.key, wanted):
+            is_write = wanted in {jump.mod, facts.write_before(jump.key, wanted + 1)}
+            if is_write and (jump.key, wanted) not in self._successors:
                 first = max(jump.first, wanted, entry.floor - 1) + 1
-                last = min(jump.last, facts.write_after(jump.key, wanted) or jump.last) - 1
-                if first <= facts.last_writable(jump.key, last):
+                last = min(jump.last, self._used_after(jump.key, wanted)) - 1
+                if not jump.gap:
+                    last = min(last, (facts.write_after(jump.key, wanted) or FOREVER) - 1)
+                if (jump.gap or self._gaps.after(first)) <= facts.last_writable(jump.key, last) and first <= last:
                     yield self._take(number, [jump], first, last)
+
+    def _used_after(self, key: str, revision: int) -> int:
+        """Return the first used gap after a revision at which the key is written."""
+        written = self._written[key]
+        index = bisect_right(written, revision)
+        return written[index] if index < len(written) else FOREVER
 
     def _assign_transactions(self, jump: Jump) -> Iterator[Assignment]:
         """Assign transactions that explain this jump and a jump of every other key that they write."""
@@ -167,21 +189,25 @@ class WriteSchedule:
             if not jump.missing:
                 return
             first, last = max(jump.first + 1, floor), jump.last - 1
-            served: list[Jump] = []
-            for key, times in self._keys[number].items():
-                found = jump if key == jump.key else self._overlapping_jump(key, times, first, last)
-                if found is None or (found.missing < times and found.last < FOREVER):
+            served = [jump]
+            for key, total in self._keys[number].items():
+                if not (times := total - (key == jump.key)):
+                    continue
+                is_same = key == jump.key and not jump.gap
+                found = jump if is_same else self._overlapping_jump(key, times, first, last)
+                if found is None or (found.missing < times + is_same and found.last < FOREVER):
                     break
                 first, last = max(first, found.first + 1), min(last, found.last - 1)
                 if found.last < FOREVER:
                     served += [found] * times
             else:
-                yield self._take(number, served, first, last)
+                if not jump.gap or self._quiet_until(number, jump.gap) < jump.gap:
+                    yield self._take(number, served, first, last)
 
     def _overlapping_jump(self, key: str, times: int, first: int, last: int) -> Jump | None:
         """Return an interval between ``first`` and ``last`` in which the key may have ``times`` unobserved writes."""
         jumps = self._jumps.get(key, [])
-        for index in range(bisect_right(jumps, first + 1, key=_last_of), len(jumps)):
+        for index in range(bisect_right(jumps, first, key=_last_of), len(jumps)):
             if jumps[index].first >= last:
                 break
             if jumps[index].missing >= times:
@@ -191,9 +217,9 @@ class WriteSchedule:
 
     def _place(self, assignments: list[Assignment]) -> list[Assignment]:
         """Give each assignment a gap in its range, earliest deadline first. Return those that got one."""
-        waiting = [(assignment.release, number, assignment) for number, assignment in enumerate(assignments)]
+        waiting = [(each.release, number, each) for number, each in enumerate(assignments) if not each.jumps[0].gap]
         heapq.heapify(waiting)
-        owners: dict[int, Assignment] = {}
+        owners = {each.jumps[0].gap: each for each in assignments if each.jumps[0].gap}
         late: list[Assignment] = []
         ready: list[tuple[int, int, Assignment]] = []
         gap = 0
@@ -209,7 +235,7 @@ class WriteSchedule:
             if not ready:
                 continue
             _, number, assignment = heapq.heappop(ready)
-            if (quiet := self._quiet_until(assignment, gap)) >= gap:
+            if (quiet := self._quiet_until(assignment.number, gap)) >= gap:
                 heapq.heappush(waiting, (quiet + 1, number, assignment))
                 continue
             owners[gap] = assignment
@@ -217,16 +243,26 @@ class WriteSchedule:
         for assignment in late:
             if not self._displace(assignment, owners, set()):
                 self._drop(assignment)
-        for gap, assignment in owners.items():
-            assignment.gap = gap
-            self._assign_gap(assignment)
-        return list(owners.values())
+        return self._commit(owners)
+
+    def _commit(self, owners: Mapping[int, Assignment]) -> list[Assignment]:
+        """Use the gaps, and return the assignments. Drop each conditional put that another write has got ahead of."""
+        placed = []
+        for gap in sorted(owners):
+            assignment = owners[gap]
+            expected = self._expected(assignment.number)
+            if expected is not None and self._used_after(*expected) < gap:
+                self._drop(assignment)
+            else:
+                self._assign_gap(assignment, gap)
+                placed.append(assignment)
+        return placed
 
     def _displace(self, assignment: Assignment, owners: dict[int, Assignment], tried: set[int]) -> bool:
         """Find a gap by moving others along an augmenting path. Deadlines alone miss it where ranges have holes."""
         gap = self._gaps.after(assignment.release)
         while gap <= assignment.bound and len(tried) < DISPLACED_MAX:
-            if (quiet := self._quiet_until(assignment, gap)) < gap and gap not in tried:
+            if (quiet := self._quiet_until(assignment.number, gap)) < gap and gap not in tried:
                 tried.add(gap)
                 if gap not in owners or self._displace(owners[gap], owners, tried):
                     owners[gap] = assignment
@@ -234,19 +270,26 @@ class WriteSchedule:
             gap = self._gaps.after(max(gap, quiet) + 1)
         return False
 
-    def _quiet_until(self, assignment: Assignment, gap: int) -> int:
-        facts, _ = self._entries[assignment.number]
-        return max(facts.quiet_until(key, gap) for key in self._keys[assignment.number])
+    def _quiet_until(self, number: int, gap: int) -> int:
+        """Like `KeyFacts.quiet_until`, for an operation's keys. A key is quiet before a conditional put too."""
+        facts, _ = self._entries[number]
+        until = 0
+        for key in self._keys[number]:
+            until = max(until, facts.quiet_until(key, gap))
+            successor = self._successors.get((key, facts.write_before(key, gap)))
+            if successor is not None and successor.number != number:
+                until = max(until, (successor.gap or successor.release) - 1)
+        return until
 
     # ----------------------------------------------------------------------------------------------------------- repair
 
     def _repair(self, target: Jump) -> list[Jump]:
         """Rebuild the neighbourhood of an unexplained write. Return the other jumps that this leaves unexplained."""
-        reach = 4  # in assignments
+        reach = REACH_MIN
         concerned: dict[int, Jump] = {}
         for attempt in range(ATTEMPTS_MAX):
             if attempt % 16 == 15:
-                reach *= 2
+                reach = 2 * reach if 2 * reach < RELEASED_MAX else REACH_MIN
             old = self._neighbourhood(target, reach)
             jumps = {id(jump): jump for assignment in old for jump in assignment.jumps} | {id(target): target}
             self._moves -= len(old) + len(jumps)
@@ -255,9 +298,10 @@ class WriteSchedule:
             before = sum(jump.missing for jump in jumps.values())
             for assignment in old:
                 self._remove(assignment)
-            # A conditional put's short range may have no free gap, so every other attempt varies their choice.
-            new = self._assign(jumps.values(), self._draw.random(), self._draw.random() if attempt % 2 else 0.0)
-            if sum(jump.missing for jump in jumps.values()) <= before:
+            # A conditional put may take the gap that another write needs, so half of the attempts vary their choice.
+            new = self._assign(jumps.values(), self._draw.random(), max(0.0, self._draw.uniform(-1, 1)))
+            # A gap that is saved here may be the one that a distant write lacks.
+            if (sum(jump.missing for jump in jumps.values()), len(new)) <= (before, len(old)):
                 concerned |= jumps
                 if not target.missing:
                     break
@@ -265,14 +309,14 @@ class WriteSchedule:
             for assignment in new:
                 self._remove(assignment)
             for assignment in old:
-                self._take(assignment.number, assignment.jumps, assignment.release, assignment.bound)
-                self._assign_gap(assignment)
+                restored = self._take(assignment.number, assignment.jumps, assignment.release, assignment.bound)
+                self._assign_gap(restored, assignment.gap)
         return [jump for jump in concerned.values() if jump.missing and jump is not target]
 
     def _neighbourhood(self, target: Jump, reach: int) -> list[Assignment]:
         """Return the assignments within the jump, or up to ``reach`` before or after it.
 
-        An operation that could explain the jump may be assigned to another jump of the same key, so the neighbourhood
+        An operation that could explain the jump may be assigned to another jump, so the neighbourhood
         of one such assignment is included. A recent one is preferred, since most operations take effect soon.
         """
         intervals = [(target.first, target.last)]
@@ -301,12 +345,17 @@ class WriteSchedule:
             jump.missing -= 1
         for key in self._keys[number]:
             bound = self._entries[number][0].last_writable(key, bound)
-        return Assignment(number, jumps, release, bound)
+        assignment = Assignment(number, jumps, release, bound)
+        if (expected := self._expected(number)) is not None:
+            self._successors[expected] = assignment
+        return assignment
 
     def _drop(self, assignment: Assignment) -> None:
         """Undo `_take`."""
         for jump in assignment.jumps:
             jump.missing += 1
+        if (expected := self._expected(assignment.number)) is not None:
+            del self._successors[expected]
         self._free(assignment.number)
 
     def _free(self, number: int) -> None:
@@ -317,26 +366,44 @@ class WriteSchedule:
     def _waiting(self, number: int) -> tuple[dict[str, list[tuple[int, int]]], tuple[int, int]]:
         """Return the free list for an operation, and its sort key in that list."""
         _, entry = self._entries[number]
-        if isinstance(entry.action, Put) and entry.action.if_revision is not None:
-            return self._swaps, (entry.action.if_revision, number)
+        if (expected := self._expected(number)) is not None:
+            return self._swaps, (expected[1], number)
         return self._transactions if isinstance(entry.action, Transaction) else self._puts, (entry.floor, number)
 
-    def _assign_gap(self, assignment: Assignment) -> None:
-        self._gaps.claim(assignment.gap)
+    def _expected(self, number: int) -> tuple[str, int] | None:
+        """Return the key of a conditional put and the revision that it expects; None for other operations."""
+        action = self._entries[number][1].action
+        return (action.key, action.if_revision) if isinstance(action, Put) and action.if_revision is not None else None
+
+    def _assign_gap(self, assignment: Assignment, gap: int) -> None:
+        assignment.gap = gap
+        if gap not in self._reserved:
+            self._gaps.claim(gap)
         self._placed[assignment.gap] = assignment
         insort(self._order, assignment.gap)
         place = self._entries[assignment.number][1].floor, assignment.number, assignment.gap
-        for key in {jump.key for jump in assignment.jumps}:
+        for key in self._keys[assignment.number]:
+            insort(self._written[key], gap)
             insort(self._assigned_by_key[key], place)
 
     def _remove(self, assignment: Assignment) -> None:
         del self._placed[assignment.gap]
         del self._order[bisect_left(self._order, assignment.gap)]
         place = self._entries[assignment.number][1].floor, assignment.number, assignment.gap
-        for key in {jump.key for jump in assignment.jumps}:
+        for key in self._keys[assignment.number]:
             del self._assigned_by_key[key][bisect_left(self._assigned_by_key[key], place)]
-        self._gaps.release(assignment.gap)
+            del self._written[key][bisect_left(self._written[key], assignment.gap)]
+        if assignment.gap not in self._reserved:
+            self._gaps.release(assignment.gap)
         self._drop(assignment)
+
+
+def keys_scheduled(entry: Entry) -> list[str]:
+    """Return the keys that an operation puts, if the schedule can use it."""
+    action = entry.action
+    if isinstance(action, Transaction):
+        return [] if action.conditions else keys_put(action.then)
+    return keys_put((action,))
 
 
 def _last_of(jump: Jump) -> int:
