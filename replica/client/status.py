@@ -68,6 +68,10 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The bounds of automatic compaction; both 0 if it is off."""
     reclaimable_bytes: int = 0
     """While it is off, what a compaction would free, as last measured; -1 during the first measurement."""
+    restored_revision: int | None = None
+    """The revision at which the history restarted after the latest restore or forced recovery; 0 if it never has. None
+    if the replica does not report it.
+    """
 
 
 def describe_retention(replicas: Sequence[ReplicaStatus]) -> str:
@@ -185,4 +189,6 @@ def _from_reply(endpoint: str, reply: StatusReply) -> ReplicaStatus:
         if name not in {"endpoint", "reachable", "warnings"}
     }
     copied |= {"options": dict(sorted(reply.options.items())), "read_modes": tuple(reply.read_modes)}
+    if not reply.HasField("restored_revision"):
+        del copied["restored_revision"]
     return ReplicaStatus(endpoint=endpoint, reachable=True, warnings=warnings_of(reply), **copied)

@@ -49,7 +49,7 @@ from .layout import (
     record_keys,
 )
 from .leases import Leases
-from .operations import BEFORE_ORIGIN, SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
+from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .plain_puts import PlainPuts, PutsByKey
 from .quotas import Growth, Quotas
 from .range_index import RangeIndex
@@ -648,7 +648,7 @@ class History:
     def why_unreadable(self, revision: int) -> str:
         """Explain why ``revision``, which is below ``compacted``, cannot be read."""
         if self.origin is not None and revision < self.origin.revision:
-            return BEFORE_ORIGIN
+            return "is from before this store was restored from a backup, or recovered without its majority"
         return "has been compacted away"
 
     def restart_at(self, origin: HistoryOrigin) -> None:

@@ -113,9 +113,6 @@ NO_SPACE_ALARM_KEY: Final = SYSTEM_PREFIX + b"etcd/nospace"
 """Holds the member ids with etcd's manual `NOSPACE` alarm, as a MessagePack list. 0 means all members."""
 
 
-BEFORE_ORIGIN: Final = "is from before this store was restored from a backup, or recovered without its majority"
-"""In the refusal of a read at a revision before a restore. It is replicated state, so it never changes."""
-
 REVISION_MAX: Final = (1 << 63) - 1
 """The largest revision, lease and session id that an operation may name."""
 

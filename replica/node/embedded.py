@@ -263,6 +263,7 @@ class EmbeddedPort:
             applied=engine.state.progress,
             revision=machine.revision,
             compacted=machine.compacted,
+            restored_revision=engine.state.restored_revision,
             durability=engine.config.durability if isinstance(replica, FileReplica) else "none",
             sessions=len(machine.sessions),
             version=__version__,

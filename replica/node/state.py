@@ -40,6 +40,12 @@ class ReplicatedState:
     """False for registers, whose only state is the protocol's log records."""
 
     @property
+    def restored_revision(self) -> int:
+        """The revision at which the history restarted after a restore or a forced recovery; 0 if it never has."""
+        origin = None if self.ordered is None else self.ordered.history.origin
+        return 0 if origin is None else origin.revision
+
+    @property
     def history(self) -> History:
         """The revision history. Requires a total order."""
         assert self.ordered is not None, "only a total order has a history"

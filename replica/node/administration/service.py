@@ -174,6 +174,7 @@ class AdminService(wire.AdminServicer):
         reply.applied = engine.state.progress
         reply.revision = engine.state.machine.revision
         reply.compacted = engine.state.machine.compacted
+        reply.restored_revision = engine.state.restored_revision
         reply.log_first = status.log_first
         reply.log_bytes = storage.log.usage().used_bytes
         reply.state_bytes = storage.state.used_bytes

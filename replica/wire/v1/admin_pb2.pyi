@@ -24,7 +24,7 @@ class SilentReplica(_message.Message):
     def __init__(self, replica: _Optional[int] = ..., address: _Optional[str] = ..., suspect: _Optional[int] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched", "advertised_feature_level", "held_feature_level", "keep_s", "keep_revisions", "reclaimable_bytes", "health", "gone", "disks")
+    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched", "advertised_feature_level", "held_feature_level", "keep_s", "keep_revisions", "reclaimable_bytes", "health", "gone", "disks", "restored_revision")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +80,7 @@ class StatusReply(_message.Message):
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     GONE_FIELD_NUMBER: _ClassVar[int]
     DISKS_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_REVISION_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     epoch: int
@@ -121,7 +122,8 @@ class StatusReply(_message.Message):
     health: _containers.RepeatedCompositeFieldContainer[HealthProblem]
     gone: int
     disks: _containers.ScalarMap[int, int]
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., read_modes: _Optional[_Iterable[str]] = ..., switched: bool = ..., advertised_feature_level: _Optional[int] = ..., held_feature_level: _Optional[int] = ..., keep_s: _Optional[float] = ..., keep_revisions: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., health: _Optional[_Iterable[_Union[HealthProblem, _Mapping]]] = ..., gone: _Optional[int] = ..., disks: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    restored_revision: int
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., read_modes: _Optional[_Iterable[str]] = ..., switched: bool = ..., advertised_feature_level: _Optional[int] = ..., held_feature_level: _Optional[int] = ..., keep_s: _Optional[float] = ..., keep_revisions: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., health: _Optional[_Iterable[_Union[HealthProblem, _Mapping]]] = ..., gone: _Optional[int] = ..., disks: _Optional[_Mapping[int, int]] = ..., restored_revision: _Optional[int] = ...) -> None: ...
 
 class HealthProblem(_message.Message):
     __slots__ = ("check", "message", "blocking")

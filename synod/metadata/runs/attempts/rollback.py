@@ -15,9 +15,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.client.errors import Compacted
+from replica.client.errors import Unavailable
 from replica.client.port import scheme_of
-from replica.kv.operations import BEFORE_ORIGIN
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
 from synod.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
@@ -66,21 +65,19 @@ async def existed_at(backend: Backend, identity: int, time_ms: int, *, exact: bo
 
 
 async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
-    """Return True if the store was restored, and an object was created since. Unlike its time, that needs no clock."""
-    (found,) = await backend.reader.read_stored([identity], await backend.db.revision())
-    return (
-        found is not None
-        and await _is_before_restore(backend, 1)
-        and not await _is_before_restore(backend, found.created)
-    )
+    """Return True if the store was restored, and an object was created since. Raises `Unavailable`.
 
-
-async def _is_before_restore(backend: Backend, revision: int) -> bool:
-    try:
-        await backend.db.get_key(backend.keys.layout, revision)
-    except Compacted as error:
-        return BEFORE_ORIGIN in error.reason
-    return False
+    Unlike the object's time, that needs no clock.
+    """
+    store, revision = backend.db.store, await backend.db.revision()
+    (found,) = await backend.reader.read_stored([identity], revision)
+    if found is None:
+        return False
+    for status in await store.status():
+        # A replica that is behind may not have applied the start of this history yet.
+        if status.cluster == store.cluster and status.revision >= revision and status.restored_revision is not None:
+            return 0 < status.restored_revision < found.created
+    raise Unavailable("no replica has reported the revision of the store's restore. If they are older, upgrade them")
 
 
 def stand_in_id(identity: int | str, created_ms: int) -> str:
