@@ -66,6 +66,7 @@ def test_a_rank_alone_resumes_the_run_of_a_rank_0(lab, ending):  # noqa: F811
         """,
         WORLD_SIZE="2",
         RANK="1",
+        MASTER_PORT="1",
     )
     if killed := "kill" in ending:
         training.wait()
@@ -76,14 +77,17 @@ def test_a_rank_alone_resumes_the_run_of_a_rank_0(lab, ending):  # noqa: F811
     assert (lab.md.params(failed), len(lab.outputs(failed)), lab.spooled()) == ({"lr": 0.1}, "output" in ending, [])
 
 
-@pytest.mark.parametrize("offline", ["", "1"])
-def test_a_rank_joins_the_rank_0_that_has_spawned_it(lab, offline):  # noqa: F811
+@pytest.mark.parametrize(("offline", "by_id"), [("", False), ("1", False), ("", True)])
+def test_a_rank_joins_the_rank_0_that_has_spawned_it(lab, offline, by_id):  # noqa: F811
     key = uuid.uuid4().hex
-    child = f"import synod; synod.start_run(key='{key}', rank=1).log_metrics(dict(own=1.0))"
+    run = f"resume=synod.get_run('{key}').id" if by_id else f"key='{key}'"
+    child = f"import synod; synod.start_run({run}, rank=1).log_metrics(dict(own=1.0))"
     lab.start(
         f"""
         import subprocess, sys
-        with synod.start_run("{key}", key="{key}"):
+        with synod.start_run("{key}", key="{key}") as run:
+            if {by_id}:
+                run.flush()
             subprocess.run([sys.executable, "-c", {child!r}], check=True)
         """,
         SYNOD_OFFLINE=offline,

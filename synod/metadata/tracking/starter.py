@@ -239,14 +239,14 @@ class RunStarter:
 
 
 def _identify_launch(header: Header, attempt: Attempt) -> Header:
-    """Return the header of a rank. Raises `InvalidValue` if it could take any launch with its key for its own."""
-    if isinstance(attempt.run, int) or is_identified(attempt.launch):
+    """Return the header of a rank. Raises `InvalidValue` if it could take any launch of its run for its own."""
+    if is_identified(attempt.launch):
         return header
     if spawner := find_spawner(header):
         return replace(header, attempt=replace(attempt, spawner=spawner))
     raise InvalidValue(
         f"rank {attempt.launch.rank} was not started: no variable of a launcher identifies its launch, so it could "
-        "join another launch with the same key. In every rank, pass attempt= with a value that all ranks share and "
+        "join another launch of the same run. In every rank, pass attempt= with a value that all ranks share and "
         "that changes with each restart. If this process trains on its own, pass rank=0"
     )
 

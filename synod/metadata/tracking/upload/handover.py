@@ -125,7 +125,7 @@ def find_spawner(own: Header) -> str:
     parent, found = multiprocessing.parent_process(), []
     pids = {os.getppid(), parent and parent.pid}  # they differ under a fork server
     for spooled, header in _spools(own):
-        if header.attempt is not None and (header.url, header.attempt.run) == (own.url, own.ref):
+        if header.attempt is not None and header.url == own.url and own.ref in {header.id, header.attempt.run}:
             logs = [log for log in logs_in(spooled.directory) if log.kind == "owner"]
             writers = filter(None, (recorded_writer(log.path) for log in logs if log.liveness() is Liveness.ALIVE))
             found += [header.key for writer in writers if writer.pid in pids and writer.kernel == current_kernel()]

@@ -560,6 +560,7 @@ def test_sync_advises_only_what_can_succeed(job, become_task, flags):
 def test_a_rank_alone_resumes_the_run_of_a_process_group(job, monkeypatch, key, flushes):
     monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
     monkeypatch.setenv("WORLD_SIZE", "3")
+    monkeypatch.setenv("MASTER_PORT", "1")
     log(job.start(key=key, tags={"synod.signal": "SIGTERM"}), [0, 0]).finish(PREEMPTED)
     for rank, step, error in [(1, 1, PREEMPTED), (2, None, None)]:
         monkeypatch.setenv("RANK", str(rank))
