@@ -31,10 +31,17 @@ class AttemptUnknown(Unavailable):
 
     advice = "once the job has ended, `synod md sync` prints the command that states it"
 
+    def __init__(self, message: str, run: int = 0) -> None:
+        super().__init__(message)
+        self.run = run
+        """The id of the run; 0 if that is in doubt too."""
+
     @classmethod
     def of(cls, run: int, numbers: Sequence[int], verb: str) -> AttemptUnknown:
         choices = " or ".join(map(str, numbers))
-        return cls(f"by what was recorded, this spool {verb} attempt {choices} of run {run}, so nothing was uploaded")
+        return cls(
+            f"by what was recorded, this spool {verb} attempt {choices} of run {run}, so nothing was uploaded", run
+        )
 
 
 def compare_starts(new: StoredAttempt, other: StoredAttempt) -> int:

@@ -2,23 +2,20 @@
 
 A launch with a unique name has one attempt, or several in a row. Where launches may look alike, the rank must also
 agree with the attempt on the step, and takes none if a second attempt fits as well. Its spool may also arrive before
-that of its own rank 0, so it takes only an attempt that has provably started together with it.
+that of its own rank 0, so it takes only an attempt that has provably started while the rank ran. A restart of its
+launch, however quick, comes after that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
-from typing import Final
 
 from synod.metadata.model.clocks import lead_ms
 from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Attempt
 from synod.metadata.tracking.processes.launch import same_launch
-
-TOGETHER_MS: Final = 15_000
-"""How long after a rank its rank 0 may start the run. No restart of a launch is taken to be quicker."""
 
 
 def choose_attempt(
@@ -29,10 +26,12 @@ def choose_attempt(
     candidates: Sequence[StoredAttempt],
     claimed: Collection[str],
     replay: bool,
+    together_ms: float,
 ) -> StoredAttempt | None:
     """Return the candidate that a rank belongs to; None if its attempt has not arrived. Raises `AttemptUnknown`.
 
-    ``claimed`` has the keys of the attempts that a process with this rank has joined.
+    ``claimed`` has the keys of the attempts that a process with this rank has joined. A spooled rank's attempt must
+    have started at most ``together_ms`` after the rank's call.
     """
     free = [each for each in attempts if each.key not in claimed and _fits(own, each)]
     matches = [each for each in free if each in candidates]
@@ -44,10 +43,11 @@ def choose_attempt(
         possible = [each for each in _find_overlapping(possible[0], attempts) if each in free]
     if len(possible) > 1:
         raise AttemptUnknown.of(run, [attempts.index(each) + 1 for each in possible], "belongs to")
-    if replay and not (own.launch.unique or own.spawner or _started_together(own, possible[0])):
+    if replay and not (own.launch.unique or own.spawner or _started_together(own, possible[0], together_ms)):
         raise AttemptUnknown(
             f"this spool may belong to attempt {attempts.index(possible[0]) + 1} of run {run}, or to one whose rank 0 "
-            "is not synced yet, so nothing was uploaded"
+            "is not synced yet, so nothing was uploaded",
+            run,
         )
     return possible[0]
 
@@ -81,12 +81,12 @@ def _fits(own: Attempt, stored: StoredAttempt) -> bool:
     return same_launch(own.launch, stored.launch) and (own.launch.unique or not has_other_step)
 
 
-def _started_together(own: Attempt, stored: StoredAttempt) -> bool:
-    """Return True if an attempt has provably started after a rank's process, and not long after that rank's call."""
+def _started_together(own: Attempt, stored: StoredAttempt, together_ms: float) -> bool:
+    """Return True if an attempt has provably started after a rank's process, and within ``together_ms`` of its call."""
     if (lead := lead_ms(stored.clock, own.clock)) is None:
         return False
     ahead_ms, error_ms = lead
-    return ahead_ms - error_ms >= -own.process_age_ms and ahead_ms + error_ms <= TOGETHER_MS
+    return ahead_ms - error_ms >= -own.process_age_ms and ahead_ms + error_ms <= together_ms
 
 
 def _find_overlapping(chosen: StoredAttempt, attempts: Sequence[StoredAttempt]) -> Sequence[StoredAttempt]:

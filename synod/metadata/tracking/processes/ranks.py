@@ -100,7 +100,13 @@ async def wait_to_join(backend: Backend, header: Header) -> Header:
 
 
 async def join_attempt(
-    backend: Backend, header: Header, renewals: dict[int, int], *, replay: bool = False, stated: int = 0
+    backend: Backend,
+    header: Header,
+    renewals: dict[int, int],
+    *,
+    replay: bool = False,
+    stated: int = 0,
+    lived_ms: int = 0,
 ) -> Header:
     """Return a rank's header with the run's id and its attempt's fencing token, which may be stale. Idempotent.
 
@@ -108,6 +114,7 @@ async def join_attempt(
         renewals: the renewal of each lease that the caller's tries have seen first. It is updated.
         replay: the rank's process is gone, so its attempt need not be running.
         stated: the number of its attempt, if the user has given it.
+        lived_ms: for a replay, how long the rank is known to have run after its call.
 
     Raises:
         AttemptNotStarted: try again later.
@@ -144,7 +151,16 @@ async def join_attempt(
             candidates = (
                 attempts if replay else await _joinable(backend, attempt, run, attempts, txn, renewals=renewals)
             )
-            chosen = choose_attempt(attempt, run.id, attempts, candidates=candidates, claimed=claimed, replay=replay)
+            together_ms = min(lived_ms, 1000 * JOIN_TIMEOUT_S)
+            chosen = choose_attempt(
+                attempt,
+                run.id,
+                attempts,
+                candidates=candidates,
+                claimed=claimed,
+                replay=replay,
+                together_ms=together_ms,
+            )
         if chosen is not None and (chosen.fence is not None or replay):
             txn.put(claim_key(chosen.key), header.key.encode())
             if replay:

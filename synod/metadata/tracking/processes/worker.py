@@ -26,7 +26,7 @@ from replica.client.port import scheme_of
 from replica.ownership.process import Liveness
 from replica.system.platforms import now
 from synod.metadata.backend import Backend
-from synod.metadata.model import RUNNING, Artifact, Execution
+from synod.metadata.model import RUNNING, Artifact, Execution, now_ms
 from synod.metadata.model.errors import RunLost
 from synod.metadata.runs.attempts.resume import read_fence
 from synod.metadata.runs.lifecycle.records import Header
@@ -278,6 +278,7 @@ class Participant:
         if (worker := _WORKERS.get((self.pid, self.header.key))) is not None:
             if not (header := worker.recorder.header).id and header.attempt is not None:
                 end = end_for(error, terminated=worker.terminated, mask=worker.recorder.mask)
+                end = replace(end, time_ms=now_ms())
                 worker.recorder.identify(replace(header, attempt=replace(header.attempt, end=end)))
             worker.recorder.note_failure(failure_traceback(error, worker.recorder.mask))
             worker.release()

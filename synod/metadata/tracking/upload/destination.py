@@ -48,6 +48,8 @@ class Destination:
     changes: ChangeWarning | None = None
     attempt_number: int = 0
     """The attempt that the spool is or belongs to, if the user has stated it."""
+    lived_ms: int = 0
+    """How long a spooled rank that has not joined is known to have run after its call of ``start_run``."""
 
     @property
     def attempt(self) -> tuple[str, float]:

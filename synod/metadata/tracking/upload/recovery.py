@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
+from datetime import UTC, datetime
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Any, Literal
@@ -25,7 +27,7 @@ from synod.metadata.tracking.processes.independent import is_alone, replay_attem
 from synod.metadata.tracking.processes.launch import same_launch
 from synod.metadata.tracking.settings import spool_root
 from synod.metadata.tracking.spooling.log_liveness import recorded_writer, writer_clock
-from synod.metadata.tracking.spooling.records import Cursor, LoggedFile
+from synod.metadata.tracking.spooling.records import Cursor, LoggedFile, Points, Record
 from synod.metadata.tracking.spooling.removal import HEADER_FILE, remove_remnants
 from synod.metadata.tracking.spooling.spool import Log, logs_in
 from synod.metadata.tracking.spooling.sync_lock import sync_lock
@@ -109,13 +111,28 @@ def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
 
 def _ended_by_earlier_release(log: Log) -> bool:
     """Return True if a log without a writer's record ends with the run's result, after which nothing is appended."""
-    last = None
-    if log.kind == "owner" and recorded_writer(log.path) is None:
-        with suppress(OSError):
-            cursor = Cursor(max(log.segments(), default=0), 0)
-            while (batch := log.read(cursor)) is not None:
-                last, cursor = batch.records[-1], Cursor(batch.segment, batch.end)
-    return isinstance(last, End)
+    if log.kind != "owner" or recorded_writer(log.path) is not None:
+        return False
+    return any(isinstance(last, End) for last in deque(_read_last_segment(log), maxlen=1))
+
+
+def _read_last_segment(log: Log) -> Iterator[Record]:
+    with suppress(OSError):
+        cursor = Cursor(max(log.segments(), default=0), 0)
+        while (batch := log.read(cursor)) is not None:
+            yield from batch.records
+            cursor = Cursor(batch.segment, batch.end)
+
+
+def _measure_lifetime_ms(header: Header, directory: Path) -> int:
+    """Return `Destination.lived_ms`, from the rank's end or, if it was killed, from its last points."""
+    if header.id or (attempt := header.attempt) is None or not attempt.launch.rank or attempt.clock is None:
+        return 0
+    last_ms = attempt.end.time_ms if attempt.end else 0
+    if not last_ms:
+        records = (record for log in logs_in(directory) for record in _read_last_segment(log))
+        last_ms = max((record.time_ms for record in records if isinstance(record, Points)), default=0)
+    return max(0, last_ms - attempt.clock.time_ms)
 
 
 def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
@@ -211,6 +228,7 @@ async def upload_run(
         on_transfer=on_transfer,
     )
     uploader.run.attempt_number = attempt_number
+    uploader.run.lived_ms = _measure_lifetime_ms(run.header, run.directory)
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status, alone = "failed", False
     try:
@@ -233,21 +251,17 @@ async def upload_run(
         run.state = found.state if isinstance(found, Execution) else ""
         run.status = on_success if all(complete) else "failed"
     except AttemptUnknown as error:
-        options = "--independent " * independent + "--attempt NUMBER"
-        run.problems.append(
-            f"{error.reason}. `synod md attempts RUN` lists the attempts, from 1 for the oldest. Then state which: "
-            f"synod md sync {options} {shlex.quote(str(run.directory))}"
-        )
+        run.problems.append(_ask_for_attempt(backend, run, error, independent=independent))
     except (Unavailable, Indefinite):
         run.status = "waiting"
         raise
     except AttemptNotStarted:
-        remedy = "delete this one: synod md sync --discard"
+        remedy = f"delete this one: synod md sync --discard {shlex.quote(str(run.directory))}"
         if alone and not (independent or run.superseded):
-            remedy = "and this process trained on its own: synod md sync --independent"
+            remedy = f"and this process trained on its own: {_sync_command(backend, run, '--independent')}"
         run.problems.append(
             "rank 0 has not started the attempt of this rank. If it has left a spool on another node, upload that "
-            f"first. If it never ran, {remedy} {shlex.quote(str(run.directory))}"
+            f"first. If it never ran, {remedy}"
         )
     except RunLost as error:
         if on_success == "uploaded" and (stored := await _release_spool(backend, uploader.header, run)):
@@ -261,6 +275,26 @@ async def upload_run(
         run.problems.append(error.reason)
     finally:
         run.id, run.points = uploader.header.id, uploader.points.count
+
+
+def _ask_for_attempt(backend: Backend, run: SpooledRun, error: AttemptUnknown, *, independent: bool) -> str:
+    """Return a refusal with what the user needs to choose the attempt, and the command that states it."""
+    assert run.header is not None
+    assert run.header.attempt is not None
+    started = datetime.fromtimestamp(run.header.attempt.time_ms / 1000, UTC)
+    listing = [str(error.run or "RUN"), "--prefix", backend.keys.prefix.decode(), "--endpoints", backend.db.store.url]
+    options = [*["--independent"] * independent, "--attempt", "NUMBER"]
+    return (
+        f"{error.reason}. By its own clock it started at {started:%Y-%m-%d %H:%M:%S} UTC, and "
+        f"`synod md attempts {shlex.join(listing)}` lists the stored attempts, from 1 for the oldest. "
+        f"Then state which: {_sync_command(backend, run, *options)}"
+    )
+
+
+def _sync_command(backend: Backend, run: SpooledRun, *options: str) -> str:
+    """Return the command that repeats an upload with more options. The spool itself may name another store."""
+    repeated = [*["--assume-dead"] * run.assume_dead, "--endpoints", backend.db.store.url]
+    return shlex.join(["synod", "md", "sync", *repeated, *options, str(run.directory)])
 
 
 async def _find_deleted_run(backend: Backend, header: Header) -> int:

@@ -89,6 +89,7 @@ class Registration:
                 self._renewals,
                 replay=self._run.replay,
                 stated=self._run.attempt_number,
+                lived_ms=self._run.lived_ms,
             )
             return False
         assert begin is not None

@@ -18,8 +18,9 @@ def sync(job, directory, name):
     with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)
-    if job.sync(directory / "sample" / name):  # the sample has lost the records of its writers' hosts
+    for problem in job.sync(directory / "sample" / name):  # the sample has lost the records of its writers' hosts
         assert name.startswith("one-step-ahead-requeued")
+        assert f"synod md attempts {job.run.id} --prefix {job.prefix} --endpoints {job.store.url}" in problem
         assert not job.sync(directory / "sample" / name, attempt_number=2)
     return json.loads((directory / "sample/expected.json").read_bytes())[name]
 

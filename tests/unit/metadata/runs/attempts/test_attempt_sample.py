@@ -1,14 +1,25 @@
 """The samples of hidden attempts and forks open whole."""
 
+import json
+import shlex
 import tarfile
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 import synod
+from synod.cli import main
+from synod.cli.md.tracking import NOT_DONE, sync
 from synod.metadata.maintenance.check import check
 from tests.formats import attempts
 from tests.formats.releases.__main__ import run_command
+
+from .clock_support import follow_advice
+
+
+def read_files(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 def pairs(points):
@@ -23,7 +34,14 @@ def test_every_attempt_is_read(tmp_path, archive, source):
     url = f"file:{tmp_path / source}"
     if source == "store":
         # The store has the two later attempts, with neither a step nor a clock reading.
-        run_command("md", "sync", tmp_path / "spool", "--assume-dead", "--attempt", 1, "--endpoints", url)
+        spooled = read_files(tmp_path / "spool")
+        refused = CliRunner().invoke(sync, [str(tmp_path / "spool"), "--assume-dead", "--endpoints", url, "--json"])
+        (problem,) = json.loads(refused.stdout)[0]["problems"]
+        assert (refused.exit_code, read_files(tmp_path / "spool")) == (NOT_DONE, spooled)
+        listing = CliRunner().invoke(main, [*shlex.split(problem.split("`")[1])[1:], "--json"])
+        assert len(json.loads(listing.stdout)) == 2
+        assert "started at 2026-12-30 00:20:55 UTC" in problem
+        assert follow_advice(problem, 1).exit_code == 0
     else:
         run_command("md", "import", tmp_path / "export.jsonl", "--endpoints", url)
     with synod.connect(url) as store:

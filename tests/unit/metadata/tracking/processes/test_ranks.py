@@ -1,5 +1,8 @@
 """Which attempt a rank joins if the launches of its job have one name."""
 
+import json
+from contextlib import suppress
+
 import pytest
 
 from synod import Unavailable
@@ -42,17 +45,27 @@ def early_rank(job, monkeypatch):
     return start
 
 
-@pytest.mark.parametrize("offline", [False, True])
+@pytest.mark.parametrize("how", ["key", "offline", "id"])
 @pytest.mark.parametrize("variables", [{}, {"RANK": "1", "WORLD_SIZE": "2"}, {"OMPI_COMM_WORLD_RANK": "1"}], ids=str)
-def test_a_rank_whose_launch_nothing_identifies_is_refused(job, monkeypatch, variables, offline):
+def test_a_rank_whose_launch_nothing_identifies_is_refused(job, monkeypatch, variables, how):
     leader = job.start(rank=0)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     options = {} if variables else {"rank": 1}
+    options |= {"key": None, "resume": leader.id} if how == "id" else {"offline": how == "offline"}
     with pytest.raises(InvalidValue, match=r"attempt=.*changes with each restart"):
-        job.start(offline=offline, **options)
+        job.start(**options)
     assert [each.id for each in spooled_runs()] == [leader.id]
-    assert job.start(key=None, resume=leader.id, **options).id == leader.id
+
+
+def test_a_rank_that_resumes_by_id_does_not_log_into_the_attempt_of_another_launch(job, early_rank):
+    options = {"key": None, "resume": job.start(rank=0).id}
+    with suppress(InvalidValue):
+        early_rank(1, **options).flush()
+    rank = early_rank(2, attempt="second", **options)
+    job.start(rank=0, attempt="second", **options)
+    rank.flush()
+    assert logged_by_ranks(job) == [[], [2]]
 
 
 def test_a_rank_does_not_join_a_group_on_the_loopback_address_of_another_machine(job, hosts, monkeypatch, early_rank):
@@ -237,3 +250,36 @@ def test_a_spooled_rank_does_not_take_an_earlier_launch_for_that_of_its_unsynced
     assert not job.sync(spools[1])
     assert follow_advice(problem, 2).exit_code == 0
     assert logged_by_ranks(job) == [[], [3]]
+
+
+@pytest.mark.parametrize("host", ["leader", "worker"])
+@pytest.mark.usefixtures("alike_launches")
+def test_a_spooled_rank_does_not_take_a_quick_restart_for_its_own_launch(job, hosts, host):
+    spool = hosts.switch(host, is_synchronized=True, spool="rank")
+    rank = log(job.start(rank=1, offline=True), [1], "own")
+    first = hosts.switch("leader", is_synchronized=True, spool="first")
+    job.start(rank=0, offline=True).finish(PREEMPTED)
+    rank.finish(PREEMPTED)
+    second = hosts.switch("leader", is_synchronized=True, spool="second")
+    job.start(rank=0, offline=True).finish(PREEMPTED)
+    assert not job.sync(second)
+    (problem,) = job.sync(spool)
+    assert "whose rank 0 is not synced yet" in problem
+    assert job.sync(first) == job.sync(spool) == []
+    assert logged_by_ranks(job) == [[1], []]
+
+
+@pytest.mark.usefixtures("alike_launches")
+def test_the_points_of_a_killed_rank_show_that_it_ran_with_its_rank_0(job, hosts):
+    spool = hosts.switch("worker", is_synchronized=True)
+    rank = job.start(rank=1, offline=True)
+    leader = hosts.switch("leader", is_synchronized=True)
+    job.start(rank=0, offline=True).finish(PREEMPTED)
+    hosts.switch("worker", is_synchronized=True)
+    log(rank, [1], "own").finish()
+    for path in spool.rglob("header.json"):
+        header = json.loads(path.read_bytes())
+        del header["attempt"]["end"]
+        path.write_text(json.dumps(header))
+    assert job.sync(leader) == job.sync(spool) == []
+    assert logged_by_ranks(job) == [[1]]
