@@ -45,6 +45,9 @@ REACH_MIN: Final = 4
 RELEASED_MAX: Final = 128
 """Maximum size of a neighbourhood."""
 
+CHAIN_MAX: Final = 16
+"""Maximum length of a chain of assignments that leads away from a jump."""
+
 DISPLACED_MAX: Final = 32
 """Gaps that the search for an augmenting path may try."""
 
@@ -290,7 +293,7 @@ class WriteSchedule:
         for attempt in range(ATTEMPTS_MAX):
             if attempt % 16 == 15:
                 reach = 2 * reach if 2 * reach < RELEASED_MAX else REACH_MIN
-            old = self._neighbourhood(target, reach)
+            old = self._follow_chain(target) if attempt % 2 else self._neighbourhood(target, reach)
             jumps = {id(jump): jump for assignment in old for jump in assignment.jumps} | {id(target): target}
             self._moves -= len(old) + len(jumps)
             if self._moves < 0:
@@ -333,6 +336,24 @@ class WriteSchedule:
         if len(gaps) > RELEASED_MAX:
             gaps = self._draw.sample(gaps, RELEASED_MAX)
         return [self._placed[gap] for gap in gaps]
+
+    def _follow_chain(self, target: Jump) -> list[Assignment]:
+        """Return assignments that can pass a gap on to the jump, each to the next, and a few within the last's range.
+
+        Wide ranges carry a shortage of gaps far from the choice that has caused it.
+        """
+        first, last, is_backward = target.first, target.last, self._draw.random() < 0.75
+        gaps: list[int] = []
+        for _ in range(self._draw.randint(1, CHAIN_MAX)):
+            inside = self._order[bisect_left(self._order, first) : bisect_right(self._order, last)]
+            ranges = [(self._placed[gap].release, self._placed[gap].bound, gap) for gap in inside]
+            if not (wider := [each for each in ranges if (each[0] < first if is_backward else each[1] > last)]):
+                break
+            first, last, gap = self._draw.choice(wider)
+            gaps.append(gap)
+        at = bisect_left(self._order, self._draw.uniform(first, last))
+        gaps += self._order[max(0, at - REACH_MIN) : at + REACH_MIN]
+        return [self._placed[gap] for gap in sorted(set(gaps))]
 
     # ------------------------------------------------------------------------------------------------------ bookkeeping
 

@@ -84,21 +84,31 @@ HISTORIES = {
 }
 
 
-@pytest.mark.parametrize("name", HISTORIES)
-def test_the_first_guess_is_right(name):
+def record(operations):
     recorder, clock = Recorder(Header(model="kv")), itertools.count(1)
-    for client, (operation, key, arguments, result) in enumerate(HISTORIES[name]):
+    for client, (operation, key, arguments, result) in enumerate(operations):
         value = {"value": str(client)} if operation == "put" else {}
         identifier = recorder.invoke(client, operation, next(clock), key=key, arguments=arguments | value)
         if result:
             recorder.ok(identifier, next(clock), result)
-    assert check(recorder.history(), budget=Budget(states=1)).verdict is Verdict.OK
+    return recorder.history()
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_the_first_guess_is_right(name):
+    assert check(record(HISTORIES[name]), budget=Budget(states=1)).verdict is Verdict.OK
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(("operations", "seed"), [(20_000, 149), (20_000, 150), (104_000, 97)])
+@pytest.mark.parametrize(("operations", "seed"), [(20_000, 149), (20_000, 150), (104_000, 97), (104_000, 425)])
 def test_a_long_history_takes_few_moves(operations, seed, monkeypatch):
     monkeypatch.setattr(write_schedule, "MOVES_MIN", 0)
     monkeypatch.setattr(write_schedule, "MOVES_PER_ENTRY", 4)
     history = make_history(operations=operations, model="kv", conditional=0.5, seed=seed)
     assert check(history, budget=Budget(states=1)).verdict is Verdict.OK
+
+
+def test_versions_that_contradict_each_other_are_a_violation(monkeypatch):
+    monkeypatch.undo()
+    operations = [put("a"), put("a", 1), get("a", 1, 1, 1, 1), put("a", 2), get("a", 2, 3, 2, 3)]
+    assert check(record(operations)).verdict is Verdict.VIOLATION
