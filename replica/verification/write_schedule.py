@@ -319,15 +319,9 @@ class WriteSchedule:
     def _neighbourhood(self, target: Jump, reach: int) -> list[Assignment]:
         """Return the assignments within the jump, or up to ``reach`` before or after it.
 
-        An operation that could explain the jump may be assigned to another jump, so the neighbourhood
-        of one such assignment is included. A recent one is preferred, since most operations take effect soon.
+        The neighbourhood of one rival is included.
         """
-        intervals = [(target.first, target.last)]
-        others = self._assigned_by_key[target.key]
-        if end := bisect_left(others, (target.last, 0, 0)):
-            first = max(0, end - RECENT) if self._draw.random() < 0.8 else 0
-            gap = others[self._draw.randrange(first, end)][2]
-            intervals.append((gap, gap))
+        intervals = [(target.first, target.last), *((gap, gap) for gap in self._draw_rival(target))]
         gaps: list[int] = []
         for first, last in intervals:
             begin = max(0, bisect_left(self._order, first) - reach)
@@ -336,6 +330,16 @@ class WriteSchedule:
         if len(gaps) > RELEASED_MAX:
             gaps = self._draw.sample(gaps, RELEASED_MAX)
         return [self._placed[gap] for gap in gaps]
+
+    def _draw_rival(self, jump: Jump) -> Iterator[int]:
+        """Yield the gap of one operation that could explain the jump, but may be assigned to another.
+
+        A recent one is preferred, since most operations take effect soon.
+        """
+        others = self._assigned_by_key[jump.key]
+        if end := bisect_left(others, (jump.last, 0, 0)):
+            first = max(0, end - RECENT) if self._draw.random() < 0.8 else 0
+            yield others[self._draw.randrange(first, end)][2]
 
     def _follow_chain(self, target: Jump) -> list[Assignment]:
         """Return assignments that can pass a gap on to the jump, each to the next, and a few within the last's range.
@@ -350,7 +354,7 @@ class WriteSchedule:
             if not (wider := [each for each in ranges if (each[0] < first if is_backward else each[1] > last)]):
                 break
             first, last, gap = self._draw.choice(wider)
-            gaps.append(gap)
+            gaps += [gap, *self._draw_rival(self._placed[gap].jumps[0])]
         at = bisect_left(self._order, self._draw.uniform(first, last))
         gaps += self._order[max(0, at - REACH_MIN) : at + REACH_MIN]
         return [self._placed[gap] for gap in sorted(set(gaps))]
