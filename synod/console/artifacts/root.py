@@ -176,15 +176,6 @@ class ArtifactRoot:
         """
         return PendingFile(_StagedUpload(self._backend, self._check(path), exclusive=True))
 
-    def has_other_content(self, path: str, content: bytes | bytearray) -> bool:
-        """Return True if there is a file at a path, and its bytes are not these."""
-        try:
-            file, size = self._backend.open(self._check(path))
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
-            return False
-        with file:
-            return size != len(content) or file.read() != content
-
     def check_new_file(self, path: str) -> str:
         """Like `check_path`, and check that no directory is at the path and no file above it."""
         path = self._check(path)

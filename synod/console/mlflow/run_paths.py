@@ -123,8 +123,8 @@ class ProxyPaths:
             return "it was deleted or removed as garbage, and a late request may remove it again. Use another name"
         if file.kind != "mlflow":
             return await self.find_sharer(txn, stored.removesuffix(file.inner).removesuffix("/"))  # it has one manifest
-        if await self._is_inherited(txn, file) and (claims := await self.shared.read_claims()):
-            return self.shared.describe(claims[0])  # the original may upload the same name
+        if obstacle := await self.find_other_writer(txn, file):
+            return obstacle
         # The lock reads both keys anyway. Only an upload that changes a file or a version asks the root for claims.
         await txn.prefetch(registration_keys(self._backend, file))
         if (item := await txn.peek(self._backend.keys.registration(file))) is not None:
@@ -133,14 +133,19 @@ class ProxyPaths:
                 return obstacle
         return "" if is_new else await self._explain_versions(txn, file)
 
+    async def find_other_writer(self, txn: TransactionBuilder, file: FilePath | None) -> str:
+        """Return which other store may add and delete files in a path's directory, or an empty string."""
+        return await self.shared.explain_inherited() if file and await self._is_inherited(txn, file) else ""
+
     async def find_sharer(self, txn: TransactionBuilder, stored: str) -> str:
         """Return which other store may need a file at or below a path of the root, or an empty string."""
+        file = parse_path(self._root.uri_of(stored))
+        if obstacle := await self.find_other_writer(txn, file):
+            return obstacle if await asyncio.to_thread(self._root.stat, stored) else ""
         if not await self.shared.read_claims():
             return ""
-        if (file := parse_path(self._root.uri_of(stored))) is None:
+        if file is None:
             return await self.shared.explain(stored)
-        if await self._is_inherited(txn, file):  # also the original's later files
-            return await self.shared.explain(stored, 0)
         items = await txn.get_prefix(self._backend.keys.file_records_of(file.group)[0])
         registrations = read_registrations(items, file.directory)
         times = (each.time_ms for inner, each in registrations.items() if overlap(inner, file.inner))

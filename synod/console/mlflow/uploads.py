@@ -25,6 +25,7 @@ from synod.metadata import Artifact, AsyncMetadata
 from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.assets.models import SOURCE_ROLE
 from synod.metadata.backend import Backend
+from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.objects.file_registry import Content
@@ -125,7 +126,7 @@ class ArtifactUploads:
         """Remove paths of the root, without harm to the uploads that overlap the deletion or follow it."""
         backend = store.metadata.backend
         for group in () if self._root.is_local else groups:
-            if group.kind == "upload" or group.is_in_run_directory:  # a logged model has no other place for a file
+            if group.kind in {"upload", "mlflow"}:
                 directory = StoredDirectory(group.root, join(group.directory, group.inner), None)
                 names = await asyncio.to_thread(directory.files, confirm=True)
                 await backend.files.retire(group, (join(group.inner, name) for name in names))
@@ -249,6 +250,10 @@ class Upload:
             old_spans = None
             if is_uploaded_spans(self._stored):
                 old_spans = await asyncio.to_thread(self._root.stat, self._stored)
+            if old_spans is not None:
+                shared = SharedFiles(self._backend, to_location(self._root.uri))
+                if obstacle := await shared.explain(self._stored):
+                    raise WrongState(f"{self._stored!r} was not replaced: {obstacle}")
             async with self._lock.renewed():
                 content = await asyncio.to_thread(write, self._stored)
             is_unread = await self._lock.release(content, is_stored=True)

@@ -112,7 +112,7 @@ class _SourceFiles:
         )
         files = await self._list(txn, paths, path if has_directory else None, name, mounts)
         uri = await self._directory_of(files) if files else await self._empty_directory(paths, owner, path)
-        if uri is None:
+        if uri is None or (files and await paths.find_other_writer(txn, parse_path(uri))):
             raise _CopyNeeded(owner.run if owner else 0, role, files)
         self.has_pending_files = self.attempts > CONDITIONAL_ATTEMPTS or not all(f.digest for _, f in files.values())
         if self._root.path_of(uri) == path:

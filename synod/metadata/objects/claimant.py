@@ -67,7 +67,7 @@ class Claimant:
         self.served_root = ""
         """Set by a console: the URI of its root, which it reaches directly."""
         self.inheritance: Inheritance | None = None
-        """Known once a copy is open, unless it has no file."""
+        """Known once a copy is open."""
         self._retrying: asyncio.Task[None] | None = None
 
     async def claim_at_open(self, seed: KeyValue) -> None:
@@ -151,9 +151,7 @@ class Claimant:
         record = stored = self._decode(item)
         if record is None or is_renewal:
             first = Inheritance(store=self._identity.id, time_ms=now_ms(), roots=[], revision=self._db.newest_revision)
-            if (roots := await self._find_roots()) is None:
-                return outcome
-            record = replace(record or self.inheritance or first, roots=roots)
+            record = replace(record or self.inheritance or first, roots=await self._find_roots())
         self.inheritance, claimed = record, set(record.claimed)
         for root in await self._with_own_root(record.roots):
             try:
@@ -187,12 +185,11 @@ class Claimant:
         with suppress(PermissionDenied, StorageFull):
             await db.store.transaction(conditions, [Put(key, encode(record))])
 
-    async def _find_roots(self) -> list[str] | None:
-        """Return the roots of the files that this store has not written itself; None if it has no file at all."""
+    async def _find_roots(self) -> list[str]:
+        """Return the roots of the files that this store has not written itself."""
         db, keys, revision = self._db, self._db.keys, self._db.newest_revision
-        roots, has_files = set[str](), False
+        roots = set[str]()
         async for page in db.scan_prefix(keys.registrations, revision):
-            has_files = True
             for item in page:
                 with suppress(msgspec.MsgspecError):  # any writer can put nonsense there
                     registration = msgspec.msgpack.decode(item.value, type=Registration)
@@ -203,7 +200,7 @@ class Claimant:
         with suppress(PermissionDenied):
             uris = [record.artifact.uri for record in await db.pins.all_records(revision)]
             roots.update(to_location(pinned_root(uri)) for uri in uris if is_pinned(uri))
-        return sorted(roots) if roots or has_files else None
+        return sorted(roots)
 
     async def _own_root(self) -> str:
         record = await self._db.artifact_root.recorded(refresh=False)

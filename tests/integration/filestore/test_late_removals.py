@@ -132,3 +132,11 @@ async def test_an_upload_after_the_clients_own_deletion_stays(site, deleted):
         site.server.service.respond(request)
     assert (await site.http.get(url)).content == b"third"
     assert not (await site.md.check_files()).faults
+
+
+async def test_an_upload_to_a_file_that_the_client_has_deleted_from_a_model_is_refused(site):
+    info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
+    url = f"{_to_url(info['artifact_uri'])}/MLmodel"
+    (await site.http.put(url, content=b"first")).raise_for_status()
+    (await site.http.delete(url)).raise_for_status()
+    assert "Use another name" in (await site.http.put(url, content=b"second")).text

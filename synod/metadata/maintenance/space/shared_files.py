@@ -37,12 +37,19 @@ class SharedFiles:
         """Return the claims of other copies. Until a copy adopts its original, its own stand for what that needs."""
         await self._identity.read()
         claims = await asyncio.to_thread(self._reader.read, self._root)
-        if own := self._reader.read_own(self._root) or self._unwritten_claims():
-            if self._adopted is None:
-                self._adopted = await Adoptions(self._backend).read()
-            if self._identity.original not in self._adopted:
-                return claims + own
-        return claims
+        own = self._reader.read_own(self._root) or self._unwritten_claims()
+        return claims + own if own and not await self._has_adopted_original() else claims
+
+    async def _has_adopted_original(self) -> bool:
+        if self._adopted is None:
+            self._adopted = await Adoptions(self._backend).read()
+        return self._identity.original in self._adopted
+
+    async def explain_inherited(self) -> str:
+        """Return which store may write to the directories of this copy's inherited runs; empty if there is none."""
+        if not await self._has_adopted_original():
+            return self._describe_original()
+        return next(map(self._describe, await self.read_claims()), "")
 
     def _unwritten_claims(self) -> list[Claim]:
         """Return the claim that this store has yet to write, if any. The original needs its files meanwhile too."""
@@ -55,12 +62,15 @@ class SharedFiles:
             return ""
         files = await asyncio.to_thread(StoredDirectory(self._root, path, self._options).files, confirm=True)
         covering = (claim for claim in claims for file in files.values() if claim.covers(file.time_ms, recorded_ms))
-        return next(map(self.describe, covering), "")
+        return next(map(self._describe, covering), "")
 
-    def describe(self, claim: Claim) -> str:
+    def _describe_original(self) -> str:
+        advice = f"If that is gone, run `synod md gc --adopt {self._identity.original}`"
+        return f"the store of which this one is a copy may need it. {advice}"
+
+    def _describe(self, claim: Claim) -> str:
         """Return which store a claim stands for, and what to do if that is gone."""
         if claim.store == self._identity.id:
-            advice = f"If that is gone, run `synod md gc --adopt {self._identity.original}`"
-            return f"the store of which this one is a copy may need it. {advice}"
+            return self._describe_original()
         advice = f"If that is gone, run `synod md gc --drop-claim {claim.store}`"
         return f"a copy of this store ({claim.where}) may need it. {advice}"

@@ -234,6 +234,7 @@ class RunStore:
         self, experiment_id: str, describe: Callable[[Context], RunInfo], tags: Mapping[str, str], deleted_time: int = 0
     ) -> Execution:
         await self._backend.types.define_built_in(RUN_TYPE)
+        await self._backend.files.identity.ensure()  # by which a copy of the store knows that it shares the directory
         serial = await self._db.serial()
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Execution:

@@ -65,7 +65,7 @@ async def existed_at(backend: Backend, identity: int, time_ms: int, *, exact: bo
 
 
 async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
-    """Return True if the store was restored, and an object was created since. Raises `Unavailable`.
+    """Return True if the store was restored or copied, and an object was created since. Raises `Unavailable`.
 
     Unlike the object's time, that needs no clock.
     """
@@ -73,6 +73,8 @@ async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
     (found,) = await backend.reader.read_stored([identity], revision)
     if found is None:
         return False
+    if (inheritance := backend.claimant.inheritance) and found.created > inheritance.revision:
+        return True  # no replica knows that its directory was copied
     for status in await store.status():
         # A replica that is behind may not have applied the start of this history yet.
         if status.cluster == store.cluster and status.revision >= revision and status.restored_revision is not None:

@@ -83,6 +83,7 @@ class LoggedModelStore:
         first_params, *other_params = split_tags(texts)
         model_id = f"m-{uuid.uuid4().hex}"
         await self._backend.types.define_built_in(LOGGED_MODEL_TYPE)
+        await self._backend.files.identity.ensure()  # by which a copy of the store knows that it shares the directory
         serial = await self._db.serial()
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:

@@ -19,7 +19,7 @@ from synod.metadata.model import now_ms
 from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.traces.store import BATCHES_MAX
 from tests.support.file_site import FileSite, Refused
-from tests.support.mlflow_routes import api_client
+from tests.support.mlflow_routes import FILES, api_client
 from tests.support.nodes import eventually
 from tests.support.space import contents, fetch, log_model, train
 from tests.support.traces import TraceClient, span, trace_id
@@ -343,3 +343,41 @@ async def test_no_claim_hides_that_a_root_is_empty(stores, run, root):
     root.mkdir()
     await stores.copy("original", "copy")
     assert not list(root.iterdir())
+
+
+async def test_both_stores_upload_the_first_file_of_an_inherited_run(stores):
+    async with stores.site("original") as site:
+        run = await site.new_run()
+    await stores.copy("original", "copy")
+    for name in ("original", "copy"):
+        async with stores.site(name) as site:
+            await site.put(run, "new", name.encode())
+    for name in ("original", "copy"):
+        async with stores.site(name) as site:
+            assert await site.tree(run, "new") == name.encode()
+
+
+async def test_a_copys_version_keeps_the_files_that_the_original_has_added_to_its_run(stores):
+    async with stores.site("original") as site:
+        await site.put(run := await site.new_run(), "notes", b"notes")
+    await stores.copy("original", "copy")
+    async with stores.site("original") as site:
+        await site.put(run, "model/weights", b"weights")
+    async with stores.site("copy") as site:
+        version = await site.register(run, "model")
+    async with stores.site("original") as site:
+        await site.file("DELETE", await site.uri(run, "model"))
+    async with stores.site("copy") as site:
+        assert await site.version(version) == {"weights": b"weights"}
+
+
+@pytest.mark.parametrize("writer", ["original", "copy"])
+async def test_a_shared_file_of_spans_is_not_replaced(stores, writer):
+    async with stores.serve("original") as http:
+        info = await TraceClient(http).start(trace_id(1))
+        url = f"{FILES}{info['tags']['mlflow.artifactLocation'].removeprefix('mlflow-artifacts:')}/traces.json"
+        (await http.put(url, json={"spans": []})).raise_for_status()
+    await stores.copy("original", "copy")
+    async with stores.serve(writer) as http:
+        assert "may need it" in (await http.put(url, content=b"other")).text
+        assert (await http.get(url)).json() == {"spans": []}

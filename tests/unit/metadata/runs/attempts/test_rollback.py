@@ -1,5 +1,7 @@
 """Whether an object was created after its store was restored."""
 
+import shutil
+
 import pytest
 from click.testing import CliRunner
 
@@ -92,3 +94,14 @@ def test_a_local_store_tells_too(tmp_path):
             assert are_newer(client, old, new) == [False, True]
     finally:
         stop_local_replica(tmp_path / "store")
+
+
+def test_a_copied_directory_tells_too(tmp_path):
+    with synod.connect(f"file:{tmp_path / 'original'}") as client:
+        old = create(client)
+        client.call(lambda inner: AsyncMetadata(inner).backend.files.identity.ensure())
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    with synod.connect(f"file:{tmp_path / 'copy'}") as client:
+        new = create(client)
+    with synod.connect(f"file:{tmp_path / 'copy'}") as client:
+        assert are_newer(client, old, new) == [False, True]
