@@ -95,9 +95,14 @@ def remove_file(file: Source, check: Callable[[], object] | None = None) -> None
         file.retry(remove)
 
 
-def remove_tree(source: Source) -> None:
-    """Remove a file or a directory, if it exists. In an object store, a name can be both."""
+def remove_tree(source: Source) -> bool:
+    """Remove a file or a directory, if it exists. In an object store, a name can be both.
+
+    Return True if every request has succeeded at its first attempt, so that none can still arrive. Only S3's driver
+    reports its own retries.
+    """
     system, _ = _resolve(source)
+    doubtful: int | None = getattr(system, "doubtful_deletions", None)
     with suppress(NoData):
         if stat(source)["type"] != "directory":
             remove_file(source)
@@ -111,6 +116,7 @@ def remove_tree(source: Source) -> None:
     for name in sorted((name for name, info in found.items() if info["type"] == "directory"), reverse=True):
         with suppress(Exception):  # the files are gone, and in most object stores their directories with them
             system.rmdir(name)
+    return doubtful is not None and doubtful == system.doubtful_deletions
 
 
 class RemoteReader(io.RawIOBase):

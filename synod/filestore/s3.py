@@ -58,6 +58,9 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
     retries = 1
     """botocore and `Source.retry` both retry. With five attempts here too, a silent server would cost half an hour."""
 
+    doubtful_deletions = 0
+    """How many deletions have failed or were resent. The server may still execute their first request."""
+
     def split_path(self, path: str) -> tuple[str, str, None]:
         """Return the bucket and the key. ``?versionId=`` is part of the key."""
         bucket, key, _ = super().split_path(path.replace("?", "\0"))
@@ -89,6 +92,8 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
         try:
             if "Body" in params:
                 return await self._upload(method, defaults, params)
+            if method == "delete_object":
+                return await self._delete(defaults, params)
             return await super()._call_s3(method, *defaults, **params)
         except FileNotFoundError as error:
             if (response := getattr(error.__cause__, "response", None)) is None:  # a local file, such as a CA's
@@ -104,6 +109,15 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
             raise ConnectionError(f"HTTP 404 for {method}, which names no missing key") from None
 
     call_s3 = sync_wrapper(_call_s3)
+
+    async def _delete(self, defaults: tuple[Any, ...], params: dict[str, Any]) -> Any:
+        try:
+            response = await super()._call_s3("delete_object", *defaults, **params)
+        except BaseException:
+            self.doubtful_deletions += 1
+            raise
+        self.doubtful_deletions += response["ResponseMetadata"]["RetryAttempts"] > 0
+        return response
 
     async def _is_absent(self, defaults: tuple[Any, ...], params: dict[str, Any]) -> bool:
         """Return True if the server says in the response to GET that a key does not exist."""

@@ -189,11 +189,11 @@ class ArtifactRoot:
                 raise UnsafeName(f"{path!r} lies below a file: name another path")
         return path
 
-    def delete(self, path: str) -> None:
-        """Delete a file or a directory, if it exists."""
+    def delete(self, path: str) -> bool:
+        """Delete a file or a directory, if it exists. Return True if no request of that can still take effect."""
         if not (path := self._check(path)):
             raise UnsafeName("the artifact root itself cannot be deleted")
-        self._backend.delete(path)
+        return self._backend.delete(path)
 
 
 class PendingFile:
@@ -319,7 +319,7 @@ class _LocalFiles:
             flush_path(directory)
         self._last_published = staged.path, identity
 
-    def delete(self, path: str) -> None:
+    def delete(self, path: str) -> bool:
         parent, _, name = path.rpartition("/")
         target = os.path.join(self._resolve(parent), name)  # a link is removed, not followed
         self._require_same_store(path, target)
@@ -328,6 +328,7 @@ class _LocalFiles:
                 shutil.rmtree(target)
             else:
                 os.unlink(target)
+        return True
 
 
 def _identify(path: str) -> tuple[int, int] | None:
@@ -370,8 +371,8 @@ class _RemoteFiles:
         staged.file.flush()
         remote.put_file(self._source.child(path), os.fspath(staged.temporary))
 
-    def delete(self, path: str) -> None:
-        remote.remove_tree(self._source.child(path))
+    def delete(self, path: str) -> bool:
+        return remote.remove_tree(self._source.child(path))
 
 
 def _remote_entry(info: remote.Info) -> Entry:

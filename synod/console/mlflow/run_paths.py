@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import re
+from collections.abc import Iterable
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -32,7 +32,7 @@ VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 
 _VERSION_PATH: Final = re.compile(rf"{re.escape(VERSION_DIRECTORY)}([0-9]{{1,18}})(?:/(.*))?", re.DOTALL)
 _RUN_PATH: Final = re.compile(r"(?P<directory>(?:.*?/)?(?P<run>[0-9a-f]{32})/artifacts)(?:/(?P<name>.*))?", re.DOTALL)
-_PRIVATE_PATH: Final = re.compile(r"(stores/[^/]+/([0-9]{1,18})/[0-9a-f]{32}/artifacts)/(.+)", re.DOTALL)
+_PRIVATE_PATH: Final = re.compile(r"stores/([^/]+)/([0-9]{1,18})/[0-9a-f]{32}/artifacts/(.+)", re.DOTALL)
 
 
 class RunPath(NamedTuple):
@@ -70,12 +70,22 @@ class ProxyPaths:
 
     async def private_run_of(self, path: str) -> tuple[int, str]:
         """Return the run whose private directory holds a path, and the name in it; otherwise 0 and an empty name."""
-        if match := _PRIVATE_PATH.fullmatch(path):
-            identity, store = int(match[2]), await self._backend.files.identity.read()
-            if match[1] == private_directory(store, identity):
-                (run,) = await self._backend.reader.read_stored([identity], self._revision)
-                return (identity, match[3]) if isinstance(run, Execution) else (0, "")
+        if match := await self._match_private(path):
+            (run,) = await self._backend.reader.read_stored([int(match[2])], self._revision)
+            return (run.id, match[3]) if isinstance(run, Execution) else (0, "")
         return 0, ""
+
+    async def _match_private(self, path: str) -> re.Match[str] | None:
+        match = _PRIVATE_PATH.fullmatch(path)
+        return match if match and match[1] == await self._backend.files.identity.read() else None
+
+    async def private_paths(self, owner: RunPath, files: Iterable[str]) -> list[str]:
+        """Return the places of a path in the first private directory of its run, and in those that hold ``files``."""
+        found = {await self.private_path(owner)}
+        for file in files:
+            if (match := await self._match_private(file)) and int(match[2]) == owner.run:
+                found.add(join(file[: match.start(3) - 1], owner.name))
+        return sorted(found)
 
     async def private_path(self, owner: RunPath, generation: int = 0) -> str:
         """Return the place of a path in its run's private directory, ``stores/STORE/RUN/HASH/artifacts``.
@@ -105,12 +115,32 @@ class ProxyPaths:
 
     async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str, *, is_new: bool) -> str:
         """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
-        stored, generations = await self.stored_path(owner, path), itertools.count()
+        stored, generation = await self.stored_path(owner, path), 0
         while await self.find_obstacle(txn, stored, is_new=is_new):
             if passed := await self._read_external(owner, stored):
                 txn.put(passed.key, passed.value)  # downloads read this key anyway, and see that it was written again
-            stored = await self.private_path(owner, next(generations))
+            generation = await self._skip_retired(owner, generation)
+            stored, generation = await self.private_path(owner, generation), generation + 1
         return stored
+
+    async def _skip_retired(self, owner: RunPath, first: int) -> int:
+        """Return a generation from ``first`` on in which a path is not retired.
+
+        A file that is deleted after each upload retires one after the other, so this is an exponential search.
+        """
+
+        async def is_retired(generation: int) -> bool:
+            file = parse_path(self._root.uri_of(await self.private_path(owner, generation)))
+            assert file is not None
+            return await self._backend.db.get_key(self._backend.keys.retirement(file), self._revision) is not None
+
+        low = high = first
+        while await is_retired(high):
+            low, high = high + 1, 2 * high + 1
+        while low < high:
+            middle = (low + high) // 2
+            low, high = (middle + 1, high) if await is_retired(middle) else (low, middle)
+        return high
 
     async def find_obstacle(self, txn: TransactionBuilder, stored: str, *, is_new: bool = False) -> str:
         """Return why a path of the root must not be written, or an empty string.

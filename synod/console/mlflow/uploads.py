@@ -124,14 +124,16 @@ class ArtifactUploads:
 
     async def _remove(self, store: MlflowStore, stored: list[str], groups: list[FilePath], revision: int) -> None:
         """Remove paths of the root, without harm to the uploads that overlap the deletion or follow it."""
-        backend = store.metadata.backend
+        backend, retired = store.metadata.backend, dict[FilePath, list[str]]()
         for group in () if self._root.is_local else groups:
             if group.kind in {"upload", "mlflow"}:
                 directory = StoredDirectory(group.root, join(group.directory, group.inner), None)
                 names = await asyncio.to_thread(directory.files, confirm=True)
-                await backend.files.retire(group, (join(group.inner, name) for name in names))
-        for each in stored:
-            await asyncio.to_thread(self._root.delete, each)
+                retired[group] = [join(group.inner, name) for name in names]
+                await backend.files.retire(group, retired[group])
+        is_final = [await asyncio.to_thread(self._root.delete, each) for each in stored]
+        for group in retired if all(is_final) else ():
+            await backend.files.reinstate(group, retired[group])
         for group in groups:
             for file in await unregister_deleted(backend, group, revision):
                 path = self._root.path_of(source_of(file).uri)
@@ -148,7 +150,8 @@ class ArtifactUploads:
                 top = self._root.path_of(layer.uri)
                 if top and await self._stat(join(top, relative_name(owner.name, layer.name))):
                     raise WrongState(f"{owner.name!r} was logged as a part of {layer.name!r}: delete that directory")
-        stored = [] if tree.is_plain else [await paths.private_path(owner)]
+        files = [each for _, each in tree.logged_at(owner.name) if each is not None]
+        stored = [] if tree.is_plain else await paths.private_paths(owner, files)
         if not owner.directory.is_exclusive:  # another run's files may lie beside its own
             top = path.removesuffix(owner.name).removesuffix("/")
             logged = [mount for mount in tree.logged_at(owner.name) if is_within(mount.layer.name, owner.name)]

@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final
+from weakref import WeakMethod
 
 import msgspec
 from msgspec.structs import replace
@@ -74,13 +75,8 @@ class Claimant:
         """The `Database.on_open` of a store. It raises nothing, since it may be part of a logging call."""
         self._identity.learn(seed.value)
         if await self._needs_retry():
-            self._retrying = spawn_background(asyncio.get_running_loop(), self._retry(), "claim inherited files")
-
-    async def _retry(self) -> None:
-        while True:
-            await asyncio.sleep(RETRY_S)
-            if not await self._needs_retry():
-                return
+            retry = _retry(WeakMethod(self._needs_retry))
+            self._retrying = spawn_background(asyncio.get_running_loop(), retry, "claim inherited files")
 
     async def _needs_retry(self) -> bool:
         """Make an attempt, and return True if a later one may claim more."""
@@ -148,10 +144,10 @@ class Claimant:
         if not self._must_claim():
             return outcome
         (item,) = await self._db.fetch_nearby([self._db.keys.inheritance])
-        record = stored = self._decode(item)
+        record = (stored := self._decode(item)) or self.inheritance
         if record is None or is_renewal:
             first = Inheritance(store=self._identity.id, time_ms=now_ms(), roots=[], revision=self._db.newest_revision)
-            record = replace(record or self.inheritance or first, roots=await self._find_roots())
+            record = replace(record or first, roots=await self._find_roots())
         self.inheritance, claimed = record, set(record.claimed)
         for root in await self._with_own_root(record.roots):
             try:
@@ -237,6 +233,15 @@ class Claimant:
         # The same directory may have held an earlier copy, whose claim covers less. A cluster's name tells its backup.
         since_ms = time_ms if identity.directory else 0
         return ClaimDirectory(root, identity.original, options).add(identity.id, time_ms, where, since_ms=since_ms)
+
+
+async def _retry(attempt: WeakMethod[Callable[[], Awaitable[bool]]]) -> None:
+    """Repeat an attempt while it returns True, and its client is in use."""
+    while True:
+        await asyncio.sleep(RETRY_S)
+        if (needs_retry := attempt()) is None or not await needs_retry():
+            return
+        del needs_retry
 
 
 def _is_usable(path: str, *, is_root: bool, is_served: bool) -> bool:

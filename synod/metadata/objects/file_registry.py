@@ -7,7 +7,7 @@ All are keyed by file group, and change in the transaction that changes the arti
 - a *release* says when the artifact that brought some files was deleted or purged;
 - a *condemnation* says that files of the group are being removed, or were. Every new reference compares it;
 - a *retirement* says that an object store was asked to remove a path that MLflow's clients can write. Nothing is
-  uploaded there again.
+  uploaded there while that request may still arrive.
 
 A *pin* suspends condemnations while a backup runs.
 """
@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.client import Compare, KeyValue, Put
+from replica.client import Compare, Delete, KeyValue, Put
 from replica.client.errors import NotCommitted, Overloaded
 from replica.kv.operations import Transacted, Transaction
 from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
@@ -142,7 +142,7 @@ class FileRegistry:
         return await txn.get(self._keys.retirement(path)) is not None
 
     async def retire(self, group: FilePath, names: Iterable[str], *conditions: Compare) -> bool:
-        """Keep uploads from these files of a group for ever. Return False if the conditions have failed."""
+        """Keep uploads from these files of a group. Return False if the conditions have failed."""
         for batch in batched(names, OPERATIONS_MAX - len(conditions)):
             puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), b"") for name in batch)
             response = await self._db.execute(Transaction(conditions, puts))
@@ -150,6 +150,13 @@ class FileRegistry:
             if not response.succeeded:
                 return False
         return True
+
+    async def reinstate(self, group: FilePath, names: Iterable[str]) -> None:
+        """Undo `retire` after a deletion of which no request can still arrive, unless another has retired them too."""
+        for batch in batched(names, OPERATIONS_MAX // 2):
+            keys = [self._keys.retirement(group._replace(inner=name)) for name in batch]
+            conditions = tuple(Compare(key, "version", "=", 1) for key in keys)
+            await self._db.execute(Transaction(conditions, tuple(map(Delete, keys))))
 
     def track(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject | None) -> None:
         """Update the references and releases for an object that is created, changed or deleted."""

@@ -4,17 +4,25 @@ import asyncio
 import threading
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
 from replica.client import connect_async
 from synod.console import Settings, create_app
+from synod.console.mlflow.run_paths import ProxyPaths
+from synod.filestore.remote import find_files
+from synod.filestore.sources import Source
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from synod.metadata.maintenance.space.collector import FileCollector
 from synod.metadata.model.identifiers import external_id_of
+from synod.metadata.objects.file_registry import FileRegistry
+from synod.metadata.runs.lifecycle.run_directories import private_directory
+from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.transfer.backup.api import backup, restore
+from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import eventually
 
 pytestmark = [
@@ -119,24 +127,74 @@ async def test_a_restored_file_stays(site, monkeypatch, tmp_path):
         assert (await site.http.get(url)).content == b"same"
 
 
+def resend_deletions(site):
+    """Let a gateway report a failure for the first DELETE of each object. Return those requests."""
+    failed = {}
+
+    def refuse(request):
+        if request.method != "DELETE" or request.path in failed:
+            return None
+        failed[request.path] = request
+        return 503
+
+    site.server.refuse = refuse
+    return failed.values()
+
+
 @pytest.mark.parametrize("deleted", ["model/last.pt", "model"])
-async def test_an_upload_after_the_clients_own_deletion_stays(site, deleted):
-    url, requests = f"{site.url}/model/last.pt", []
-    site.server.refuse = requests.append
-    for content in (b"first", b"second"):
+async def test_an_upload_after_the_clients_own_deletion_stays(site, storage, deleted):
+    url, requests = f"{site.url}/model/last.pt", resend_deletions(site)
+    for content in (b"first", b"second", b"third"):
         (await site.http.put(url, content=content)).raise_for_status()
         (await site.http.delete(f"{site.url}/{deleted}")).raise_for_status()
         assert (await site.http.get(url)).status_code == 404
-    (await site.http.put(url, content=b"third")).raise_for_status()
-    for request in [each for each in requests if each.method == "DELETE"]:
+        assert not find_files(Source(storage.url))
+    (await site.http.put(url, content=b"last")).raise_for_status()
+    for request in list(requests):
         site.server.service.respond(request)
-    assert (await site.http.get(url)).content == b"third"
+    assert (await site.http.get(url)).content == b"last"
     assert not (await site.md.check_files()).faults
 
 
-async def test_an_upload_to_a_file_that_the_client_has_deleted_from_a_model_is_refused(site):
+async def test_the_reads_of_an_upload_grow_with_the_logarithm_of_the_earlier_deletions(site, monkeypatch):
+    url, places = f"{site.url}/last.pt", []
+    registry = site.md.backend.files
+    store = await registry.identity.read()
+    directories = [private_directory(store, site.run.id, generation) for generation in range(200)]
+    for directory in (site.url.removeprefix(f"{PROXY}/"), *directories):
+        await registry.retire(parse_path(f"/{directory}"), ["last.pt"])
+    private_path = ProxyPaths.private_path
+    monkeypatch.setattr(ProxyPaths, "private_path", lambda *each: places.append(each[2:]) or private_path(*each))
+    (await site.http.put(url, content=b"last")).raise_for_status()
+    assert (200,) in places
+    assert len(set(places)) <= 20
+    assert (await site.http.get(url)).content == b"last"
+
+
+@pytest.mark.parametrize("is_resent", [False, True], ids=["first attempt", "resent"])
+async def test_a_model_takes_a_deleted_file_again_only_if_no_request_can_remove_it(site, storage, is_resent):
     info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
     url = f"{_to_url(info['artifact_uri'])}/MLmodel"
     (await site.http.put(url, content=b"first")).raise_for_status()
+    if is_resent:
+        resend_deletions(site)
     (await site.http.delete(url)).raise_for_status()
-    assert "Use another name" in (await site.http.put(url, content=b"second")).text
+    response = await site.http.put(url, content=b"second")
+    if is_resent or not storage.url.startswith("s3:"):
+        assert "Use another name" in response.text
+    else:
+        assert (await site.http.get(url)).content == b"second"
+
+
+async def test_a_frozen_version_in_a_later_directory_refuses_a_deletion(site, monkeypatch, tmp_path):
+    files = FileSite(site.http, site.md, None, tmp_path)
+    run = await files.new_run()
+    monkeypatch.setattr(FileRegistry, "reinstate", AsyncMock())
+    for _ in range(2):
+        await files.put(run, "model/MLmodel", b"earlier")
+        await files.file("DELETE", await files.uri(run, "model"))
+    await files.put(run, "model/MLmodel", b"last")
+    await files.register(run, "model")
+    await site.md.freeze_versions()
+    with pytest.raises(Refused):
+        await files.file("DELETE", await files.uri(run, "model"))

@@ -1,5 +1,7 @@
 """A copy that cannot write its claim promises nothing, and keeps trying."""
 
+import asyncio
+import gc
 import shutil
 from types import SimpleNamespace
 
@@ -79,3 +81,16 @@ async def test_a_copy_without_a_claim_deletes_no_file_of_its_original(copy, tmp_
         path = copy.run.file.uri.removeprefix(copy.root.as_uri())
         with pytest.raises(Refused, match="--adopt"):
             await FileSite(http, copy.md, copy.root, tmp_path).file("DELETE", path)
+
+
+async def test_a_client_that_was_dropped_stops_trying(copy, monkeypatch):
+    def count_retrying():
+        gc.collect()
+        return sum(task.get_name() == "claim inherited files" for task in asyncio.all_tasks())
+
+    monkeypatch.setattr("synod.metadata.objects.claimant.RETRY_S", 0.01)
+    clients = [AsyncMetadata(copy.md.store) for _ in range(3)]
+    await asyncio.gather(*(client.assets() for client in clients))
+    assert count_retrying() == 3
+    clients.clear()
+    await eventually(lambda: count_retrying() == 0, "the end of the retries")
