@@ -154,7 +154,7 @@ PLAN: Final = (
     Measurement(
         "everyday",
         800,
-        f"{_MICRO}everyday --seed 83 --scale 1.03 --mlflow PYTHON --json",
+        f"{_MICRO}everyday --seed 1103 --scale 1.02 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
     ),
