@@ -17,7 +17,6 @@ pytestmark = pytest.mark.heavy
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = [
     "check",
-    "check-newest-types",
     "docs",
     "test",
     "test-heavy",
