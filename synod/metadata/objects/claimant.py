@@ -111,7 +111,7 @@ class Claimant:
             if await self._is_served(root):
                 if reason := await self._ask_console(root):
                     reasons[root] = f"{reason}. Start a console of this store, or {advice}"
-            elif not root.startswith("/"):
+            elif not root.startswith(("/", "memory:")):  # no other process can remove the files in this one's memory
                 reasons[root] = advice
         return {
             root: f"this copy of a store has not claimed its files in {root}, so its original may remove them: {why}"

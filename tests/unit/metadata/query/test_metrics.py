@@ -215,8 +215,7 @@ def test_there_is_a_store_of_each_layout():
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
-def test_runs_of_every_earlier_layout_are_found_by_their_metrics(tmp_path, archive, monkeypatch):
-    monkeypatch.setenv("SYNOD_ARTIFACTS", "memory://synod-sample/")  # an extracted copy must reach its root
+def test_runs_of_every_earlier_layout_are_found_by_their_metrics(tmp_path, archive):
     with tarfile.open(archive) as packed:
         packed.extractall(tmp_path, filter="data")
     with connect(f"file:{tmp_path / 'data'}") as store:

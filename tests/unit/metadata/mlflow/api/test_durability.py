@@ -41,8 +41,7 @@ async def test_a_batch_that_fails_at_any_request_is_stored_once_by_its_retry(mlf
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
-async def test_runs_of_every_layout_are_searched_and_continued(tmp_path, archive, monkeypatch):
-    monkeypatch.setenv("SYNOD_ARTIFACTS", "memory://synod-sample/")  # an extracted copy must reach its root
+async def test_runs_of_every_layout_are_searched_and_continued(tmp_path, archive):
     with tarfile.open(archive) as packed:
         packed.extractall(tmp_path, filter="data")
     async with connect_async(f"file:{tmp_path / 'data'}") as store:

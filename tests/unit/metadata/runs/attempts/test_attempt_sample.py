@@ -28,8 +28,7 @@ def pairs(points):
 
 @pytest.mark.parametrize("archive", sorted(Path(attempts.__file__).parent.glob("*.tar.xz")), ids=lambda path: path.name)
 @pytest.mark.parametrize("source", ["store", "export"])
-def test_every_attempt_is_read(tmp_path, archive, source, monkeypatch):
-    monkeypatch.setenv("SYNOD_ARTIFACTS", "memory://root/")  # an extracted store is a copy, and must reach its root
+def test_every_attempt_is_read(tmp_path, archive, source):
     with tarfile.open(archive) as packed:
         packed.extractall(tmp_path, filter="data")
     url = f"file:{tmp_path / source}"
