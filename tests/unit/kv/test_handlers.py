@@ -41,7 +41,7 @@ HANDLERS = {
     "replica/verification/key_facts.py": (kv.DeleteRange,),
     "replica/verification/keyvalue.py": (kv.Add, kv.Delete, kv.DeleteRange),
     "replica/verification/repair.py": (kv.Get, kv.Range, kv.Delete, kv.DeleteRange),
-    "replica/verification/write_schedule.py": (kv.Get, kv.Range, kv.Delete, kv.DeleteRange),
+    "replica/verification/write_schedule.py": (kv.Add, kv.Get, kv.Range, kv.Delete, kv.DeleteRange),
     # The simulator
     "replica/simulation/workload/client.py": (),
     "replica/simulation/workload/history_export.py": (kv.Add, kv.Range, kv.DeleteRange),
