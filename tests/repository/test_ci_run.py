@@ -17,6 +17,7 @@ pytestmark = pytest.mark.heavy
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = [
     "check",
+    "check-newest-types",
     "docs",
     "test",
     "test-heavy",
