@@ -23,6 +23,7 @@ from synod.metadata.model import MODEL_TYPE
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
+from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
 from synod.metadata.uploads.manifests import find_references, read_registrations
@@ -171,7 +172,8 @@ class ProxyPaths:
         """Return which other store may need a file at or below a path of the root, or an empty string."""
         file = parse_path(self._root.uri_of(stored))
         if obstacle := await self.find_other_writer(txn, file):
-            return obstacle if await asyncio.to_thread(self._root.stat, stored) else ""
+            directory = StoredDirectory(to_location(self._root.uri), stored, None)
+            return obstacle if await asyncio.to_thread(directory.files, confirm=True) else ""
         if not await self.shared.read_claims():
             return ""
         if file is None:

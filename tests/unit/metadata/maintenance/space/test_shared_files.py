@@ -381,3 +381,14 @@ async def test_a_shared_file_of_spans_is_not_replaced(stores, writer):
     async with stores.serve(writer) as http:
         assert "may need it" in (await http.put(url, content=b"other")).text
         assert (await http.get(url)).json() == {"spans": []}
+
+
+async def test_a_copy_deletes_no_inherited_file_that_a_lookup_misses(stores, monkeypatch):
+    async with stores.site("original") as site:
+        await site.put(run := await site.new_run(), "notes", b"notes")
+    await stores.copy("original", "copy")
+    async with stores.site("copy") as site:
+        uri = await site.uri(run, "notes")
+        monkeypatch.setattr("synod.console.artifacts.root.ArtifactRoot.stat", lambda *_: None)
+        with pytest.raises(Refused, match="--adopt"):
+            await site.file("DELETE", uri)
