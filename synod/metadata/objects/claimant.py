@@ -36,6 +36,9 @@ FORMAT: Final = 1
 
 RETRY_S: Final = 30.0
 
+_LOCAL_ROOTS: Final = ("/", "memory:")
+"""The roots whose names mean something only on one machine, or in one process."""
+
 
 class Inheritance(msgspec.Struct, frozen=True, kw_only=True):
     """What a copy has recorded about its inherited files. A further copy has another id, and records its own."""
@@ -104,19 +107,31 @@ class Claimant:
             raise WrongState(f"cannot {action}: {fault}. Nothing was changed")
 
     async def _describe(self, outcome: _Outcome) -> dict[str, str]:
-        """Return the faults by root. A directory that neither this machine nor a console has is another machine's."""
+        """Return the faults by root. A local root that neither this process nor a console has is another machine's."""
         reasons = dict(outcome.errors)
         for root in outcome.unreached:
             advice = f"run `synod md gc --artifacts {root}` on this store, where you can write there"
             if await self._is_served(root):
                 if reason := await self._ask_console(root):
                     reasons[root] = f"{reason}. Start a console of this store, or {advice}"
-            elif not root.startswith(("/", "memory:")):  # no other process can remove the files in this one's memory
+            elif not root.startswith(_LOCAL_ROOTS):
                 reasons[root] = advice
+        for root in await self._find_adopted(reasons) if reasons else ():
+            del reasons[root]
         return {
             root: f"this copy of a store has not claimed its files in {root}, so its original may remove them: {why}"
             for root, why in reasons.items()
         }
+
+    async def _find_adopted(self, roots: Collection[str]) -> list[str]:
+        """Return the roots in which this store has adopted every store that could remove its files."""
+        from synod.metadata.objects.adoptions import Adoptions
+
+        if self._identity.original not in (adopted := await Adoptions(self._db, self._identity).read()):
+            return []
+        writers = await self._find_writers()
+        # A root that no record names is this process's path to one of the others.
+        return [root for root in roots if adopted >= writers.get(root, set[str]().union(*writers.values()))]
 
     async def _ask_console(self, root: str) -> str:
         """Return why a served root is not known to have the claim. The store's own console writes it when asked."""
@@ -147,7 +162,7 @@ class Claimant:
         record = (stored := self._decode(item)) or self.inheritance
         if record is None or is_renewal:
             first = Inheritance(store=self._identity.id, time_ms=now_ms(), roots=[], revision=self._db.newest_revision)
-            record = replace(record or first, roots=await self._find_roots())
+            record = replace(record or first, roots=sorted(await self._find_writers()))
         self.inheritance, claimed = record, set(record.claimed)
         for root in await self._with_own_root(record.roots):
             try:
@@ -181,22 +196,23 @@ class Claimant:
         with suppress(PermissionDenied, StorageFull):
             await db.store.transaction(conditions, [Put(key, encode(record))])
 
-    async def _find_roots(self) -> list[str]:
-        """Return the roots of the files that this store has not written itself."""
+    async def _find_writers(self) -> dict[str, set[str]]:
+        """Return the roots of the files that this store has not written itself, with the stores known to have."""
         db, keys, revision = self._db, self._db.keys, self._db.newest_revision
-        roots = set[str]()
+        roots: dict[str, set[str]] = {}
         async for page in db.scan_prefix(keys.registrations, revision):
             for item in page:
                 with suppress(msgspec.MsgspecError):  # any writer can put nonsense there
                     registration = msgspec.msgpack.decode(item.value, type=Registration)
                     if registration.store != self._identity.id and (path := parse_path(registration.uri)):
-                        roots.add(path.root)
+                        roots.setdefault(path.root, set()).add(registration.store or self._identity.original)
         if traces := await db.get_key(keys.trace_root, revision):
-            roots.add(to_location(traces.value.decode(errors="replace")))
+            roots.setdefault(to_location(traces.value.decode(errors="replace")), set())
         with suppress(PermissionDenied):
             uris = [record.artifact.uri for record in await db.pins.all_records(revision)]
-            roots.update(to_location(pinned_root(uri)) for uri in uris if is_pinned(uri))
-        return sorted(roots)
+            for uri in filter(is_pinned, uris):
+                roots.setdefault(to_location(pinned_root(uri)), set())
+        return roots
 
     async def _own_root(self) -> str:
         record = await self._db.artifact_root.recorded(refresh=False)

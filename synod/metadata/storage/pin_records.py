@@ -11,7 +11,7 @@ replicas let them read, and only maintainers write.
 | ``n/MODEL NUMBER`` | that id |
 | ``c/COPY`` | `CopyRecord`: the state of a directory in `pinned_directory`. Its name begins with its job's |
 | ``l/JOB/LEASE`` | the queue of the lock of a `CopyJob` |
-| ``adopted/STORE/ID`` | empty; see `synod.metadata.maintenance.space.adoptions` |
+| ``adopted/STORE/ID`` | empty; see `synod.metadata.objects.adoptions` |
 """
 
 from __future__ import annotations

@@ -26,10 +26,10 @@ from replica.client.errors import Compacted, SynodError
 from replica.files.atomic_files import TEMPORARY_PREFIX
 from replica.kv.operations import Transacted, Transaction, prefix_end
 from synod.metadata.backend import Backend
-from synod.metadata.maintenance.space.adoptions import Adoptions
 from synod.metadata.maintenance.space.garbage import FileGroup, Garbage
 from synod.metadata.maintenance.space.reports import Deletion, Progress, Reason, Size, ignore_progress
 from synod.metadata.model import Artifact
+from synod.metadata.objects.adoptions import Adoptions
 from synod.metadata.objects.file_registry import UNREGISTERED, Release, has_brought, path_of, reference_of
 from synod.metadata.storage.batching import batched, map_concurrently
 from synod.metadata.storage.file_access import StoreAccess, is_in_roots
@@ -95,7 +95,7 @@ class FileCollector:
         self._db, self._keys, self._registry = backend.db, backend.keys, backend.files
         self._policy, self._report, self._survey = policy, report, survey
         self._access, self._adopted = StoreAccess(self._keys.prefix.decode()), set(policy.adopt or ())
-        self._adoptions = Adoptions(backend) if policy.adopt is None else None
+        self._adoptions = Adoptions(backend.db, backend.files.identity) if policy.adopt is None else None
         self._deleted: dict[bytes, dict[int, Release | None]] = {}
         for artifact in deleted:
             if reference := reference_of(artifact):

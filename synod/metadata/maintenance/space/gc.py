@@ -15,7 +15,6 @@ import msgspec
 from replica.client.errors import StorageFull
 from synod.metadata.assets.renaming import RETIRED
 from synod.metadata.backend import Backend
-from synod.metadata.maintenance.space.adoptions import Adoptions
 from synod.metadata.maintenance.space.checkpoints import Retention, select_pruned
 from synod.metadata.maintenance.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
 from synod.metadata.maintenance.space.deleter import default_policy, validate_retention
@@ -39,6 +38,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.arguments import as_text, as_tuple
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.objects.adoptions import Adoptions
 from synod.metadata.objects.file_registry import path_of, reference_of
 from synod.metadata.runs.lifecycle.moves import finish_moves
 from synod.metadata.runs.lifecycle.trash import find_taken_by_default
@@ -149,7 +149,7 @@ class GarbageCollector:
         """Change the store's adoptions, and return the stores whose files this collection treats as its own."""
         if both := set(adopt) & set(withdraw):
             raise InvalidValue(f"{min(both)} cannot be both adopted and withdrawn")
-        adoptions = Adoptions(self._backend)
+        adoptions = Adoptions(self._backend.db, self._backend.files.identity)
         report.adopted_once = await adoptions.change(adopt, withdraw, dry_run=report.dry_run)
         report.adopted, report.withdrawn = sorted(await adoptions.read()), sorted(set(withdraw))
         return (*report.adopted, *report.adopted_once)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from synod.metadata.backend import Backend
-from synod.metadata.maintenance.space.adoptions import Adoptions
+from synod.metadata.objects.adoptions import Adoptions
 from synod.metadata.storage.claims import Claim, ClaimReader
 from synod.metadata.storage.file_storage import StoredDirectory
 
@@ -42,7 +42,7 @@ class SharedFiles:
 
     async def _has_adopted_original(self) -> bool:
         if self._adopted is None:
-            self._adopted = await Adoptions(self._backend).read()
+            self._adopted = await Adoptions(self._backend.db, self._backend.files.identity).read()
         return self._identity.original in self._adopted
 
     async def explain_inherited(self) -> str:

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Final
 
 from synod.filestore.errors import UnsafeName
-from synod.metadata.maintenance.space.adoptions import Adoptions
 from synod.metadata.maintenance.space.reports import Deletion, Reason, Size
 from synod.metadata.model import now_ms
+from synod.metadata.objects.adoptions import Adoptions
 from synod.metadata.storage.batching import IN_FLIGHT, map_concurrently
 from synod.metadata.storage.claims import Claim, ClaimReader
 from synod.metadata.storage.database import reclaiming
@@ -168,7 +168,7 @@ class TraceDeleter:
         """Return this store's id and the adopted ones. The latter are read only if ``named`` has another id."""
         store = await self._traces.backend.files.identity.read()
         if self._adopt is None and set(named) - {store, ""}:
-            self._adopt = await Adoptions(self._traces.backend).read()
+            self._adopt = await Adoptions(self._traces.backend.db, self._traces.backend.files.identity).read()
         return {store, *(self._adopt or ())} - {""}
 
     def _is_mounted(self, store: str) -> bool:

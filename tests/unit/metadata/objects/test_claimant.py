@@ -94,3 +94,21 @@ async def test_a_client_that_was_dropped_stops_trying(copy, monkeypatch):
     assert count_retrying() == 3
     clients.clear()
     await eventually(lambda: count_retrying() == 0, "the end of the retries")
+
+
+async def test_a_copy_that_has_adopted_its_original_needs_no_claim(copy):
+    await copy.md.assets()
+    await copy.md.gc(adopt=copy.md.backend.files.identity.original)
+    assert (await check(copy.md.store)).faults == []
+    await copy.md.freeze_versions()
+
+
+async def test_a_copy_of_a_copy_needs_its_claim_until_it_has_adopted_both(copy, tmp_path):
+    await train(copy.md)
+    identity = copy.md.backend.files.identity
+    await copy.md.store.close()
+    shutil.copytree(tmp_path / "copy", tmp_path / "second")
+    async with connect_async(f"file:{tmp_path}/second") as store:
+        for adopted, faults in ((identity.original, 1), (identity.id, 0)):
+            await AsyncMetadata(store).gc(adopt=adopted)
+            assert len((await check(store)).faults) == faults

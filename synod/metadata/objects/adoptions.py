@@ -10,18 +10,19 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from replica.client.errors import StorageFull
-from synod.metadata.backend import Backend
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.storage.database import Database
 from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.identity import StoreIdentity
 
 
 class Adoptions:
     """The adoptions of one store, as they are when an operation first needs them."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._db, self._identity = backend.db, backend.files.identity
-        self._key = backend.db.pins.keys.adoption
-        self._access = StoreAccess(backend.keys.prefix.decode())
+    def __init__(self, db: Database, identity: StoreIdentity) -> None:
+        self._db, self._identity = db, identity
+        self._key = db.pins.keys.adoption
+        self._access = StoreAccess(db.keys.prefix.decode())
         self._stores: set[str] | None = None
 
     async def read(self) -> set[str]:
