@@ -8,11 +8,13 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import Compare, ConditionFailed, Delete, KeyValue
+from replica.client.errors import Conflict
 from synod.metadata.backend import Backend, BackendOwner
 from synod.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.model.identifiers import external_id_of, padded_native_id
 from synod.metadata.objects.file_registry import Registration
+from synod.metadata.storage.database import ATTEMPTS
 from synod.metadata.storage.file_paths import STORES, FilePath, enclosing_paths, hash_path, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
 
@@ -113,12 +115,17 @@ async def unregister_deleted(backend: Backend, deleted: FilePath, revision: int)
 
     An upload that has its lock then fails, since its bytes may be gone. A logged model's files are unregistered so that
     no backup takes them for lost. Returns the files that were recorded meanwhile, which may be gone too.
+
+    Raises:
+        Conflict: a registration has changed `ATTEMPTS` times.
     """
     db, recorded = backend.db, []
     is_model = deleted.kind == "mlflow" and not deleted.is_in_run_directory
     for listed in await db.read_prefix(backend.keys.file_records_of(deleted.group)[0], await db.revision()):
         item: KeyValue | None = listed
-        while item is not None:
+        for _ in range(ATTEMPTS):
+            if item is None:
+                break
             registration = msgspec.msgpack.decode(item.value, type=Registration)
             path = parse_path(registration.uri)
             if path is None or deleted.inner not in enclosing_paths(path.inner):
@@ -130,4 +137,6 @@ async def unregister_deleted(backend: Backend, deleted: FilePath, revision: int)
                 await db.store.delete(item.key, if_revision=item.mod_revision)
                 break
             item = await db.store.get(item.key)
+        else:
+            raise Conflict(f"uploads kept changing {deleted.inner!r} during its deletion: delete it again")
     return recorded
