@@ -30,6 +30,8 @@ from synod.filestore.files import File
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.sources import Source, absolute_uri, is_web, local_path
 from synod.metadata.storage.file_access import leads_to_other_store
+from synod.metadata.storage.file_paths import to_location
+from synod.metadata.storage.file_storage import StoredDirectory
 
 if TYPE_CHECKING:
     from synod.console.artifacts.s3 import S3Transfers, StreamedUpload
@@ -156,6 +158,15 @@ class ArtifactRoot:
         entries = self._backend.entries(self._check(path))
         visible = (entry for entry in entries if not entry.name.startswith(RESERVED_PREFIX))
         return sorted(visible, key=lambda entry: (entry.name, entry.is_directory))  # on S3, a name can be both
+
+    def list_files(self, path: str) -> list[str]:
+        """Return the relative names of all files at or below a path. Unlike `stat`, it takes no failure for absence."""
+        return list(StoredDirectory(to_location(self.uri), self._check(path), None).files(confirm=True))
+
+    def has_content(self, path: str, content: bytes | bytearray) -> bool:
+        """Return True if a file of a local root exists with these bytes."""
+        assert isinstance(self._backend, _LocalFiles)
+        return self._backend.has_content(self._check(path), content)
 
     def open(self, path: str) -> tuple[IO[bytes], int]:
         """Open a file for reading, and return it with its size."""
@@ -303,6 +314,12 @@ class _LocalFiles:
     def open(self, path: str) -> tuple[IO[bytes], int]:
         file = open(self._resolve(path), "rb")  # noqa: SIM115 - the caller closes it
         return file, os.fstat(file.fileno()).st_size
+
+    def has_content(self, path: str, content: bytes | bytearray) -> bool:
+        # Not resolved, which would slow every upload: no byte of the file is passed on.
+        with suppress(OSError), open(os.path.join(self._root, path), "rb", buffering=0) as file:
+            return file.read(len(content) + 1) == content
+        return False
 
     def stage(self, path: str) -> AtomicFile:
         return create_file(self._resolve(path))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -23,7 +23,6 @@ from synod.metadata.model import MODEL_TYPE
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
-from synod.metadata.storage.file_storage import StoredDirectory
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
 from synod.metadata.uploads.manifests import find_references, read_registrations
@@ -114,10 +113,23 @@ class ProxyPaths:
             return path
         return await self.private_path(owner)
 
-    async def upload_path(self, txn: TransactionBuilder, owner: RunPath, path: str, *, is_new: bool) -> str:
-        """Like `stored_path`, or if that must not be written, the first place in a private directory that may be."""
+    async def upload_path(
+        self, txn: TransactionBuilder, owner: RunPath, path: str, mirrored: Collection[str], *, is_new: bool
+    ) -> str:
+        """Like `stored_path`, or if that must not be written, the first place in a private directory that may be.
+
+        ``mirrored`` are the sources that hold the path, and out of which versions have moved. In another store, those
+        versions may still lie there, and would have new files beside their old ones.
+        """
+
+        async def is_blocked(stored: str) -> bool:
+            directory = stored.removesuffix(owner.name).removesuffix("/")
+            return bool(await self.find_obstacle(txn, stored, is_new=is_new)) or any(
+                [await self.find_sharer(txn, join(directory, source)) for source in mirrored]
+            )
+
         stored, generation = await self.stored_path(owner, path), 0
-        while await self.find_obstacle(txn, stored, is_new=is_new):
+        while await is_blocked(stored):
             if passed := await self._read_external(owner, stored):
                 txn.put(passed.key, passed.value)  # downloads read this key anyway, and see that it was written again
             generation = await self._skip_retired(owner, generation)
@@ -133,7 +145,7 @@ class ProxyPaths:
         async def is_retired(generation: int) -> bool:
             file = parse_path(self._root.uri_of(await self.private_path(owner, generation)))
             assert file is not None
-            return await self._backend.db.get_key(self._backend.keys.retirement(file), self._revision) is not None
+            return await self._backend.files.was_retired(file, self._revision)
 
         low = high = first
         while await is_retired(high):
@@ -172,8 +184,7 @@ class ProxyPaths:
         """Return which other store may need a file at or below a path of the root, or an empty string."""
         file = parse_path(self._root.uri_of(stored))
         if obstacle := await self.find_other_writer(txn, file):
-            directory = StoredDirectory(to_location(self._root.uri), stored, None)
-            return obstacle if await asyncio.to_thread(directory.files, confirm=True) else ""
+            return obstacle if await asyncio.to_thread(self._root.list_files, stored) else ""
         if not await self.shared.read_claims():
             return ""
         if file is None:

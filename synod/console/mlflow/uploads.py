@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, MutableMapping
+from collections.abc import AsyncIterator, Callable, Collection, MutableMapping
 from contextlib import suppress
 from functools import partial
 from posixpath import dirname
@@ -12,18 +12,20 @@ from weakref import WeakKeyDictionary
 
 from cachetools import LRUCache
 
-from replica.client.errors import SynodError
-from replica.system.platforms import native_path
-from synod.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
+from replica.client.errors import Overloaded, SynodError
+from synod.console.artifacts.root import ArtifactRoot, Entry, check_path, join
+from synod.console.artifacts.scope import ArtifactScope
 from synod.console.artifacts.tree import RunTrees
-from synod.console.mlflow.hashing import BlockHasher, DigestTasks
+from synod.console.mlflow.file_writes import HashedFile, copy_file, create_file, write_file
+from synod.console.mlflow.hashing import DigestTasks
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from synod.console.mlflow.source_versions import SourceVersions, VersionPath
+from synod.console.mlflow.version_copies import VersionMove
 from synod.filestore.digests import digest_file
 from synod.filestore.errors import NoData
 from synod.filestore.sources import STREAM_BYTES, Source
-from synod.metadata import Artifact, AsyncMetadata
+from synod.metadata import AsyncMetadata
 from synod.metadata.assets.file_tree import is_within, relative_name
-from synod.metadata.assets.models import SOURCE_ROLE
 from synod.metadata.backend import Backend
 from synod.metadata.maintenance.space.shared_files import SharedFiles
 from synod.metadata.mlflow.api.store import MlflowStore
@@ -31,14 +33,12 @@ from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.objects.file_registry import Content
 from synod.metadata.runs.lifecycle.records import KEY_TAG
 from synod.metadata.storage.file_paths import FilePath, parse_path, to_location
-from synod.metadata.storage.file_storage import StoredDirectory
-from synod.metadata.storage.keys import trailing_id
 from synod.metadata.storage.known_reads import KnownReads
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.traces.replacements import is_uploaded_spans, note_replacement
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
 from synod.metadata.uploads.files import require_write_access, unregister_deleted
-from synod.metadata.uploads.manifests import check_deletion, follow_deletion, source_of, versions_prefix
+from synod.metadata.uploads.manifests import check_deletion, follow_deletion, source_of
 from synod.metadata.uploads.new_files import NewFileUpload
 from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
@@ -46,6 +46,13 @@ DIGEST_WAIT_S: Final = 5.0
 """How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
 
 RECENT_RUNS_MAX: Final = 16
+
+UPDATE_ATTEMPTS: Final = 8
+"""After that many, an upload whose versions keep changing is told to try again."""
+
+
+class _PathBlocked(WrongState):
+    """The path is retired, or another store may need it."""
 
 
 class _LastUpload(NamedTuple):
@@ -75,7 +82,7 @@ class ArtifactUploads:
         else:  # a small file needs no check before its transfer, which saves a round
             await upload.store(buffer)
             return
-        file = _HashedFile(await asyncio.to_thread(self._root.create, await upload.check(), size), size)
+        file = HashedFile(await asyncio.to_thread(self._root.create, await upload.check(), size), size)
         try:
             async for chunk in body:
                 if len(buffer) >= STREAM_BYTES:
@@ -101,15 +108,17 @@ class ArtifactUploads:
         paths = ProxyPaths(self._root, store, revision)
         found = await paths.version_of(path)
         path = await paths.version_path(*found) if found else check_path(path)
+        reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         if (owner := await paths.run_of(path)) is not None:
+            versions = await SourceVersions(self._root, backend, reading, paths.scope).read(owner.run)
             stored = await self._stored_paths(paths, backend, owner, path, revision)
+            stored += await versions.find_for_deletion(owner.name)
             run, name = owner.run, owner.name
         else:
             stored, (run, name) = [path], await paths.private_run_of(path)
             is_above_groups = parse_path(f"/{path}") is None and await self._is_directory(path)
             if is_above_groups and await _protects_files(backend, revision):
                 raise WrongState(f"the store protects its versions, which {path!r} may hold. Nothing was deleted")
-        reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         for each in stored:
             await paths.scope.require(each, write=True)
             if obstacle := await paths.find_sharer(reading, each):
@@ -125,10 +134,9 @@ class ArtifactUploads:
     async def _remove(self, store: MlflowStore, stored: list[str], groups: list[FilePath], revision: int) -> None:
         """Remove paths of the root, without harm to the uploads that overlap the deletion or follow it."""
         backend, retired = store.metadata.backend, dict[FilePath, list[str]]()
-        for group in () if self._root.is_local else groups:
-            if group.kind in {"upload", "mlflow"}:
-                directory = StoredDirectory(group.root, join(group.directory, group.inner), None)
-                names = await asyncio.to_thread(directory.files, confirm=True)
+        for each in () if self._root.is_local else stored:
+            if (group := parse_path(self._root.uri_of(each))) and group.kind in {"upload", "mlflow"}:
+                names = await asyncio.to_thread(self._root.list_files, each)
                 retired[group] = [join(group.inner, name) for name in names]
                 await backend.files.retire(group, retired[group])
         is_final = [await asyncio.to_thread(self._root.delete, each) for each in stored]
@@ -137,7 +145,7 @@ class ArtifactUploads:
         for group in groups:
             for file in await unregister_deleted(backend, group, revision):
                 path = self._root.path_of(source_of(file).uri)
-                if path and not await self._stat(path):
+                if path and not await asyncio.to_thread(self._root.list_files, path):
                     await self.delete(store, path)
 
     async def _stored_paths(
@@ -206,8 +214,10 @@ class Upload:
         self._lock = FileLock(self._backend, self._choose, prefetch, known)
         self._stored = ""
         """Where in the root the file goes."""
-        self._copies: dict[str, Artifact] = {}
-        """The versions that get a copy of it, by the path of the copy."""
+        self._name = ""
+        """As `UploadTarget.name`."""
+        self._bypassed: FilePath | None = None
+        """Its path in the run's directory, if it goes elsewhere."""
 
     async def check(self) -> str:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
@@ -217,24 +227,24 @@ class Upload:
     async def store(self, content: bytearray) -> None:
         """Write and record a file that is in memory."""
         if self._new_file_reads is None:
-            await self.replace(partial(_write_file, self._root, content))
+            await self.replace(partial(write_file, self._root, content))
         else:
             # A cancelled request must not leave the file without its record.
             await asyncio.shield(self._store_new(content, *self._new_file_reads))
 
     async def _store_new(self, content: bytearray, keys: list[bytes], known: KnownReads) -> None:
-        create = partial(_create_file, self._root, content)
+        create = partial(create_file, self._root, content)
         choose = partial(self._choose, is_new=True)
         upload = NewFileUpload(self._backend, choose, lambda: asyncio.to_thread(create, self._stored))
         # A deletion changes no key of a file that has no record yet. A second upload may even have created it again.
         # The kernel has the file cached, so reading it does not block.
-        if await upload.run(keys, known) and _has_content(upload.created, content):
+        if await upload.run(keys, known) and self._root.has_content(self._stored, content):
             self._remember(upload.known)
             return
         created = self._stored if upload.created else ""
         self._lock.created, self._lock.known = upload.created, None
         # The file that is there now is this upload's, or that of a later one, which a version may have got since.
-        await self.replace(lambda path: create(path) if path == created else _write_file(self._root, content, path))
+        await self.replace(lambda path: create(path) if path == created else write_file(self._root, content, path))
 
     def _remember(self, known: KnownReads | None) -> None:
         if self._run_file and known:
@@ -270,9 +280,8 @@ class Upload:
             await note_replacement(self._store.traces, self._stored)
         if is_unread:
             await self._digests.run(self._record_digest(), self._stored, wait_s)
-        for path in self._copies:
-            upload = Upload(self._root, self._store, self._digests, path, is_copy=True)
-            await upload.replace(partial(copy_file, self._root, self._stored))
+        if self._lock.target.name and (self._lock.target.copies or self._lock.has_lost_holder):
+            await self._update_versions()
 
     async def _record_digest(self) -> None:
         with suppress(NoData):
@@ -301,13 +310,18 @@ class Upload:
         stored = await paths.version_path(*found) if found else check_path(self._path)
         owner = await paths.run_of(stored)
         run, name = (owner.run, owner.name) if owner else await paths.private_run_of(stored)
-        if found or self._is_copy:
-            name = ""
-        elif owner is not None and name:
-            stored = await paths.upload_path(txn, owner, stored, is_new=is_new)
+        self._name, self._bypassed = "" if found or self._is_copy else name, None
+        name, versions = self._name, SourceVersions(self._root, self._backend, txn, paths.scope)
+        if name:
+            await versions.read(run)
+        if owner and name:
+            addressed, mirrored = stored, set(versions.mirrored_sources(name).values())
+            stored = await paths.upload_path(txn, owner, addressed, mirrored, is_new=is_new)
+            if stored != addressed and owner.directory.is_exclusive:  # no version lies in any other directory
+                self._bypassed = parse_path(self._root.uri_of(addressed))
         await paths.scope.require(stored, write=True)
         if not (owner and name) and (obstacle := await paths.find_obstacle(txn, stored)):
-            raise WrongState(f"{stored!r} was not stored: {obstacle}")
+            raise _PathBlocked(f"{stored!r} was not stored: {obstacle}")
         if self._follows_sibling and self._root.is_local:  # the kernel has the directory cached, so this does not block
             self._root.check_new_file(stored)
         else:
@@ -315,89 +329,37 @@ class Upload:
         uri = self._root.uri_of(stored)
         # A version that was registered after the file had been allowed has made its own copies, and may be protected.
         needs_copies = name and uri != self._lock.created
-        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if needs_copies else {}
-        self._copies.pop(stored, None)
-        return UploadTarget(uri, run, name, tuple(self._copies.values()))
+        self._stored, copies = stored, await self._find_copies(versions, [stored]) if needs_copies else {}
+        return UploadTarget(uri, run, name, tuple(place.version for places in copies.values() for place in places))
 
-    async def _find_copies(
-        self, txn: TransactionBuilder, paths: ProxyPaths, run: int, name: str
-    ) -> dict[str, Artifact]:
-        """Find the versions that were registered from a run's path, keep its file elsewhere, and may get it there."""
-        backend, copies = self._backend, {}
-        if (prefix := await versions_prefix(backend, txn, run)) is None:
-            return {}
-        edges = await txn.get_prefix(prefix)
-        sources = {
-            trailing_id(edge.key): source
-            for edge in edges
-            if (role := edge.value.decode()).startswith(SOURCE_ROLE)
-            and is_within(name, source := role.removeprefix(SOURCE_ROLE))
-        }
-        # Not read for update: a transaction has too few conditions for all versions of a long training.
-        for version in await backend.assets.artifacts(sources, txn.revision) if sources else ():
-            top, inner = self._root.path_of(version.uri), relative_name(name, sources[version.id])
-            if top is None or bool(inner) != version.uri.endswith("/") or not await paths.scope.allows(top, write=True):
-                continue
-            if not await paths.find_obstacle(txn, join(top, inner)):
-                copies[join(top, inner)] = version
+    async def _find_copies(self, versions: SourceVersions, written: Collection[str]) -> dict[str, list[VersionPath]]:
+        """Return the versions that still need a copy of the file, by its path."""
+        copies: dict[str, list[VersionPath]] = {}
+        for place in await versions.find_for_upload(self._name, self._bypassed):
+            if place.path not in written:
+                copies.setdefault(place.path, []).append(place)
         return copies
 
-
-class _HashedFile:
-    """A `PendingFile` that also computes its block digests."""
-
-    def __init__(self, file: PendingFile, size: int | None) -> None:
-        self._file, self._blocks = file, BlockHasher(size)
-        self.discard = file.discard
-
-    def write(self, chunk: bytes | bytearray) -> None:
-        self._file.write(chunk)
-        self._blocks.update(chunk)
-
-    def commit(self) -> Content:
-        return self._blocks.content(self._file.commit())
-
-
-def _write_file(root: ArtifactRoot, content: bytearray, path: str) -> Content:
-    return _commit_content(root.create(path, len(content)), content)
-
-
-def _create_file(root: ArtifactRoot, content: bytearray, path: str) -> Content | None:
-    """Write a file, or return None if the path is taken."""
-    try:
-        return _commit_content(root.create_exclusive(path), content)
-    except FileExistsError:
-        return None
-
-
-def _has_content(uri: str, content: bytearray) -> bool:
-    """Return True if a local file exists with these bytes."""
-    with suppress(OSError), open(native_path(to_location(uri)), "rb", buffering=0) as file:
-        return file.read(len(content) + 1) == content
-    return False
-
-
-def _commit_content(pending: PendingFile, content: bytearray) -> Content:
-    file = _HashedFile(pending, len(content))
-    try:
-        file.write(content)
-        return file.commit()
-    finally:
-        file.discard()
-
-
-def copy_file(root: ArtifactRoot, origin: str, target: str) -> Content:
-    """Copy a file within the root, and return the content of the copy. Blocks."""
-    source, size = root.open(origin)
-    with source:
-        source.seek(0)
-        file = _HashedFile(root.create(target, size), size)
-        try:
-            while chunk := source.read(STREAM_BYTES):
-                file.write(chunk)
-            return file.commit()
-        finally:
-            file.discard()
+    async def _update_versions(self) -> None:
+        """Give the stored file to the versions that keep theirs elsewhere. Another upload may move them meanwhile."""
+        backend, run, written = self._backend, self._lock.target.run, {self._stored}
+        for _ in range(UPDATE_ATTEMPTS):
+            reading = TransactionBuilder(backend.db, reading=True, revision=backend.db.newest_revision)
+            scope = ArtifactScope(self._root, backend, reading.revision)
+            versions = await SourceVersions(self._root, backend, reading, scope).read(run)
+            if not (copies := await self._find_copies(versions, written)):
+                return
+            for path, places in copies.items():
+                try:
+                    upload = Upload(self._root, self._store, self._digests, path, is_copy=True)
+                    await upload.replace(partial(copy_file, self._root, self._stored))
+                    written.add(path)
+                except _PathBlocked:
+                    if moved := await VersionMove(self._root, self._store, run, places).run(self._stored):
+                        written.add(moved)
+        raise Overloaded(
+            f"the versions that were registered from {self._name!r} keep changing, and not all have got it"
+        )
 
 
 async def _protects_files(backend: Backend, revision: int) -> bool:

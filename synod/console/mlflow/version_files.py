@@ -11,7 +11,6 @@ version's one reference protects its files from the `gc` of every release.
 from __future__ import annotations
 
 import asyncio
-import uuid
 from collections.abc import Sequence
 from typing import Final
 
@@ -22,7 +21,8 @@ from synod.console.artifacts.tree import Mount, RunTrees, list_sizes
 from synod.console.mlflow.hashing import DigestTasks
 from synod.console.mlflow.registry import CreateVersion
 from synod.console.mlflow.run_paths import ProxyPaths, RunPath
-from synod.console.mlflow.uploads import DIGEST_WAIT_S, copy_file
+from synod.console.mlflow.uploads import DIGEST_WAIT_S
+from synod.console.mlflow.version_copies import VersionDirectory
 from synod.datasets.content.manifest import MANIFEST
 from synod.filestore.errors import UnsafeName
 from synod.filestore.files import File
@@ -34,7 +34,7 @@ from synod.metadata.mlflow.api.errors import invalid
 from synod.metadata.mlflow.api.models.sources import Source
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
-from synod.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
+from synod.metadata.storage.file_paths import confined_directory, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import require_write_access
 from synod.metadata.uploads.manifests import (
@@ -214,22 +214,18 @@ class _SourceFiles:
 
     async def copy(self, needed: _CopyNeeded) -> None:
         """Copy the files to a new upload, which `find` then returns."""
-        upload = f"m-{uuid.uuid4().hex}"
-        directory = join(upload_directory(await self._backend.files.identity.ensure(), needed.run, upload), "model")
+        directory = VersionDirectory(self._root, await self._backend.files.identity.ensure(), needed.run)
 
         def copy_entry(item: tuple[str, File]) -> File:
             origin, file = item
-            content = copy_file(self._root, origin, join(directory, file.name))
+            copied = directory.copy(origin, file)
             is_replaceable = getattr(parse_path(f"/{origin}"), "kind", "") == "mlflow"
-            if file.digest not in {"", content.digest} and not is_replaceable:
+            if file.digest not in {"", copied.digest} and not is_replaceable:
                 raise invalid(f"The file {self._root.uri_of(origin)} is damaged. No version was created: log it again.")
-            return to_entry(file.name, content, executable=file.executable)
+            return copied
 
         files = await map_in_threads(copy_entry, list(needed.files.values()))
-        uri = (
-            self._root.uri_of(join(directory, files[0].name))
-            if "" in needed.files
-            else self._root.uri_of(directory) + "/"
-        )
+        uri = directory.uri(files[0].name if "" in needed.files else "")
         location = self._store.locations.to_mlflow(uri)
-        self._copied = VersionFiles(uri, storage_location=location, role=needed.role, upload_id=upload), files
+        found = VersionFiles(uri, storage_location=location, role=needed.role, upload_id=directory.upload_id)
+        self._copied = found, files

@@ -74,6 +74,9 @@ ALIASES_PER_TRANSACTION: Final = 32
 SOURCE_ROLE: Final = "model from /"
 """With a path in a run's tree, the role of the edge to a version that is registered from it and stored elsewhere."""
 
+MIRROR_ROLE: Final = "model moved from /"
+"""Like `SOURCE_ROLE`, for a version that has moved out of the run's directories, and still follows deletions there."""
+
 
 class VersionFiles(NamedTuple):
     """The files of a new version."""
@@ -334,7 +337,7 @@ class ModelStore:
         txn.require_unchanged(self._keys.object(original.id), original.revision)
         manifest = original.custom.get(MANIFEST)
         files = VersionFiles(original.uri, original.digest if manifest else "", manifest, original=original)
-        return files._replace(role=role) if role.startswith(SOURCE_ROLE) else files
+        return files if source_in_role(role) is None else files._replace(role=role)
 
     async def write_version(
         self, txn: TransactionBuilder, asset: Asset, files: VersionFiles, *, logged: list[int], custom: dict[str, Any]
@@ -380,6 +383,11 @@ class ModelStore:
             await self._writer.files.register(txn, created.uri, properties)
         await self._writer.link_outputs(txn, run, {created.id: "file" if aliases is None else "model"})
         return created
+
+
+def source_in_role(role: str) -> str | None:
+    """Return the path in the run's tree that the role of an edge to a version names, if it names one."""
+    return role.partition("/")[2] if role.startswith((SOURCE_ROLE, MIRROR_ROLE)) else None
 
 
 def is_registered(asset: Asset) -> bool:

@@ -23,7 +23,7 @@ import msgspec
 from replica.client import Compare, Delete, KeyValue, Put
 from replica.client.errors import NotCommitted, Overloaded
 from replica.kv.operations import Transacted, Transaction
-from synod.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
+from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
 from synod.metadata.model.errors import WrongState
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import encode
@@ -141,6 +141,10 @@ class FileRegistry:
             return False
         return await txn.get(self._keys.retirement(path)) is not None
 
+    async def was_retired(self, path: FilePath, revision: int) -> bool:
+        """Like `is_retired`, at a revision and outside a transaction."""
+        return await self._db.get_key(self._keys.retirement(path), revision) is not None
+
     async def retire(self, group: FilePath, names: Iterable[str], *conditions: Compare) -> bool:
         """Keep uploads from these files of a group. Return False if the conditions have failed."""
         for batch in batched(names, OPERATIONS_MAX - len(conditions)):
@@ -200,4 +204,5 @@ def has_brought(artifact: Artifact, path: FilePath) -> bool:
         return True
     is_frame = path.name.startswith("d-") or path.name.endswith(".parquet")
     is_logged = (artifact.external_id or "").startswith("m-")
-    return path.kind != "mlflow" and (is_frame or is_logged) and MANIFEST in artifact.custom
+    is_copied = path.name.startswith("m-") and DETAILS_PROPERTY in artifact.custom  # by a console, for this version
+    return path.kind != "mlflow" and (is_frame or is_logged or is_copied) and MANIFEST in artifact.custom

@@ -34,9 +34,15 @@ from synod.metadata.objects.file_registry import Content, Registration
 from synod.metadata.storage.codec import encode
 from synod.metadata.storage.file_paths import FilePath, parse_path
 from synod.metadata.storage.known_reads import KnownReads
-from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
 from synod.metadata.uploads.files import read_upload, register_upload, write_upload
-from synod.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
+from synod.metadata.uploads.manifests import (
+    find_references,
+    follow_upload,
+    has_external_manifest,
+    read_batch,
+    require_mutable,
+)
 from synod.metadata.uploads.prefetching import file_keys, prefetch_edges, run_keys
 
 LOCK_TIMEOUT_S: Final = 20.0
@@ -93,6 +99,9 @@ class FileLock:
         """The URI of the file, if a `NewFileUpload` has created it. It was allowed then, and is recorded even if a
         protected version has claimed its directory since, as it would be if it had held the lock.
         """
+        self.has_lost_holder = False
+        """Whether an artifact has left the file's path while it was locked, and so has not got the new file."""
+        self._holder_ids: set[int] = set()
         self._path: FilePath | None = None
         """None if the store has no record of the file, and so needs no lock."""
 
@@ -153,7 +162,10 @@ class FileLock:
             return target, None, None
         record = await read_upload(backend, txn, target.run, target.uri)
         ids = await find_references(backend, txn, path)
+        self._holder_ids.update(ids)
         holders = [] if target.uri == self.created else await require_mutable(backend, txn, path, ids, target.copies)
+        if txn.stale and any(map(has_external_manifest, holders)) and await txn.peek(backend.keys.retirement(path)):
+            raise AttemptOutdated  # only its commit would notice, after it has stored a manifest that has no record
         is_known = bool(target.run or record or holders)
         if (registration := await register_upload(backend, txn, target.uri, is_known=is_known)) is None:
             return target, None, None
@@ -241,7 +253,9 @@ class FileLock:
                 raise _Locked
             if name:
                 await prefetch_edges(backend, txn, run, path)
-            holders, recorded = await read_batch(backend, txn, path, await find_references(backend, txn, path), done)
+            ids = await find_references(backend, txn, path)
+            self.has_lost_holder = not self._holder_ids.issubset(ids)
+            holders, recorded = await read_batch(backend, txn, path, ids, done)
             for holder in holders:
                 await follow_upload(backend, txn, holder, path, content, is_stored=is_stored)
             if recorded is not None:

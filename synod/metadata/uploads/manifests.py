@@ -164,6 +164,11 @@ async def require_mutable(
     return holders
 
 
+def has_external_manifest(holder: Holder) -> bool:
+    """Return True if a holder's manifest is stored with its files."""
+    return "external" in holder.artifact.custom.get(MANIFEST, {})
+
+
 def read_files(artifact: Artifact, path: FilePath) -> tuple[File, ...]:
     """Return the entries of the manifest of an artifact at a path. Blocks, and raises `ContentError`."""
     manifest = Manifest.of_property(artifact.custom.get(MANIFEST, {}), artifact.label)

@@ -198,3 +198,19 @@ async def test_a_frozen_version_in_a_later_directory_refuses_a_deletion(site, mo
     await site.md.freeze_versions()
     with pytest.raises(Refused):
         await files.file("DELETE", await files.uri(run, "model"))
+
+
+async def test_a_version_gets_the_replacements_of_its_deleted_files(site, storage, monkeypatch, tmp_path):
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    files, requests = FileSite(site.http, site.md, storage.url, tmp_path), resend_deletions(site)
+    for name in ("MLmodel", "weights"):
+        await files.put(site.run.id, f"model/{name}", b"first")
+    version = await files.register(site.run.id, "model")
+    for deleted, names in (("model/weights", ("MLmodel", "weights")), ("model", ("MLmodel", "shard"))):
+        await files.file("DELETE", await files.uri(site.run.id, deleted))
+        for name in names:
+            await files.put(site.run.id, f"model/{name}", deleted.encode())
+        for request in list(requests):
+            site.server.service.respond(request)
+        assert await files.version(version) == dict.fromkeys(names, deleted.encode())
+    assert not (await site.md.check_files()).faults

@@ -2,9 +2,12 @@
 
 import asyncio
 import contextvars
+from unittest.mock import AsyncMock
 
 import pytest
 
+from replica.client import ConditionFailed
+from synod.console.artifacts.root import ArtifactRoot
 from synod.console.mlflow import uploads
 from synod.metadata.uploads.file_locks import FileLock
 from tests.support.file_site import Refused
@@ -71,3 +74,30 @@ async def test_an_upload_between_the_two_steps_of_a_deletion(site, run, monkeypa
     await delete(site, run, "model/file")
     await assert_consistent(site, run)
     assert not version or await site.version(version) == {"kept": b"kept"}
+
+
+async def test_a_deletion_does_not_take_a_failed_lookup_for_a_missing_file(site, run, monkeypatch):
+    await site.put(run, "file", b"old")
+    unregister, context = uploads.unregister_deleted, contextvars.copy_context()
+
+    async def upload_first(*arguments):
+        monkeypatch.setattr(uploads, "unregister_deleted", unregister)
+        await asyncio.create_task(site.put(run, "file", b"new"), context=context)
+        patch.setattr(ArtifactRoot, "stat", lambda *_: None)
+        return await unregister(*arguments)
+
+    monkeypatch.setattr(uploads, "unregister_deleted", upload_first)
+    with monkeypatch.context() as patch:
+        await delete(site, run, "file")
+    assert await site.tree(run, "file") == b"new"
+
+
+async def test_a_deletion_gives_up_on_a_registration_that_keeps_changing(site, monkeypatch):
+    uri = (await site.call("POST", "logged-models", experiment_id="0"))["model"]["info"]["artifact_uri"]
+    await site.file("PUT", f"{uri}/file", b"old")
+    conflicts = [ConditionFailed("changed", 1)] * 1000
+    with monkeypatch.context() as patch:
+        patch.setattr(type(site.md.store), "delete", AsyncMock(side_effect=[*conflicts, None]))
+        with pytest.raises(Refused, match="delete it again"):
+            await site.file("DELETE", f"{uri}/file")
+    await site.file("DELETE", f"{uri}/file")

@@ -243,19 +243,20 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
 
 @pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
 @pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
-async def test_a_shared_version_keeps_exactly_its_files(stores, writer, reader, kind, caplog):
+async def test_a_shared_version_gets_an_upload_only_in_the_store_that_receives_it(stores, writer, reader, kind, caplog):
     async with stores.site("original") as site:
         run = await run_with_model(site, kind)
         version = await site.register(run, "model")
     await stores.copy("original", "copy")
-    later = {"added": b"added", "MLmodel": b"replaced"}
+    later = {"added": b"added", "MLmodel": b"replaced", "added after the move": b"added"}
     async with stores.site(writer) as site:
+        with pytest.raises(Refused, match="may need it"):
+            await site.file("PUT", f"/.synod-version-{(await site.md.resolve(version)).id}/MLmodel", b"direct")
         for name, content in later.items():
             await site.put(run, f"model/{name}", content)
-        assert (await site.tree(run, "model"), await site.version(version)) == (MODEL | later, MODEL)
-        with pytest.raises(Refused, match="may need it"):
-            await site.file("PUT", f"{await site.download_uri(version)}/MLmodel", b"direct")
+        assert await site.tree(run, "model") == await site.version(version) == MODEL | later
         assert await site.version(await site.register(run, "model")) == MODEL | later
+        await site.md.gc(grace_s=0, unregistered=True)
     async with stores.site(reader) as site:
         assert await site.version(version) == MODEL
     assert "WARNING" not in caplog.text
