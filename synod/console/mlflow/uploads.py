@@ -282,6 +282,8 @@ class Upload:
             await self._digests.run(self._record_digest(), self._stored, wait_s)
         if self._lock.target.name and (self._lock.target.copies or self._lock.has_lost_holder):
             await self._update_versions()
+        elif self._lock.has_lost_holder and not self._is_copy:
+            raise Overloaded(f"a version has left {self._stored!r} during the upload, and has not got it")
 
     async def _record_digest(self) -> None:
         with suppress(NoData):

@@ -33,7 +33,9 @@ async def team(tmp_path, monkeypatch):
             console_client(address, root, prefix="a/", shared_artifacts=True) as http,
         ):
             http.headers.update(authorization(password_token("ann", "secret")))
-            yield FileSite(http, AsyncMetadata(admin, prefix="a/"), root, tmp_path)
+            site = FileSite(http, AsyncMetadata(admin, prefix="a/"), root, tmp_path)
+            site.address = address
+            yield site
 
 
 async def test_a_team_uploads_to_its_native_runs_registers_and_deletes(team):
@@ -76,6 +78,26 @@ async def test_a_team_reads_what_was_imported_for_it(team, tmp_path, monkeypatch
     revision = await team.md.revision()
     await bring(store, place, copy_artifacts=True)
     assert (await team.md.resolve("iris-model@next")).revision <= revision
+
+
+async def test_a_version_outside_the_teams_directories_gets_all_of_a_clients_uploads_or_none(team, tmp_path):
+    files, later = {"MLmodel": b"first", "weights": b"first"}, {"MLmodel": b"later", "added": b"later"}
+    async with console_client(team.address, team.root, prefix="a/") as http:  # before the root was declared shared
+        http.headers.update(authorization(password_token("root", "secret")))
+        earlier = FileSite(http, team.md, team.root, tmp_path / "earlier")
+        run = await earlier.new_run()
+        for name, content in files.items():
+            await earlier.put(run, f"model/{name}", content)
+        version = await earlier.register(run, "model")
+    await team.put(run, "model/added", b"of the team")
+    for method in ("PUT", "DELETE"):
+        with pytest.raises(Refused, match="403"):
+            await team.file(method, await team.uri(run, "model/MLmodel"), b"of the team")
+    assert await team.native(version) == files
+    team.http.headers.update(authorization(password_token("root", "secret")))
+    for name, content in later.items():
+        await team.put(run, f"model/{name}", content)
+    assert await team.native(version) == await team.native(run, "model") == files | later
 
 
 async def test_a_reader_cannot_make_the_console_copy_files(team):

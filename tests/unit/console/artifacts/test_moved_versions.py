@@ -180,6 +180,20 @@ async def test_an_upload_that_a_move_overtakes_reaches_the_version(site, monkeyp
     assert await site.version(version) == PATCHED | {name: b"slow"}
 
 
+async def test_an_upload_to_a_version_that_a_move_overtakes_is_told_to_retry(site, monkeypatch):
+    run, version = await blocked_version(site, "mixed")
+    uri = f"/.synod-version-{(await site.md.resolve(version)).id}/added"
+    paused, resumed = pause_commit(monkeypatch, lambda path: path.endswith("added"))
+    slow = asyncio.create_task(site.file("PUT", uri, b"slow"))
+    await eventually(lambda: paused, "the first upload")
+    await site.put(run, "model/MLmodel", b"patched")
+    resumed.set()
+    with pytest.raises(Refused, match="429"):
+        await slow
+    await site.file("PUT", uri, b"slow")
+    assert await site.version(version) == PATCHED | {"added": b"slow"}
+
+
 @pytest.mark.parametrize("name", ["data/weights", "added", "MLmodel"])
 async def test_an_upload_and_a_registration_that_overtake_a_move_are_kept(site, monkeypatch, name):
     run, version = await blocked_version(site)
