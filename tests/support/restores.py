@@ -7,6 +7,7 @@ from anyio.from_thread import start_blocking_portal
 import synod
 from replica.backup.online import take_backup
 from replica.backup.restore import restore_replica
+from replica.client import status
 from tests.support.nodes import nodes
 from tests.support.trainings import TIMEOUT_S
 
@@ -55,3 +56,13 @@ def restorable_store(root):
             yield store
         finally:
             store.close()
+
+
+def hide_restored_revision(patch):
+    """Make this process receive each replica's status as release 0.11.0 reports it."""
+
+    def from_last_release(endpoint, reply, convert=status._from_reply):
+        reply.ClearField("restored_revision")
+        return convert(endpoint, reply)
+
+    patch.setattr(status, "_from_reply", from_last_release)

@@ -34,6 +34,12 @@ PREVIOUS_ID_TAG: Final = "synod.previous_id"
 PARENT_POLL_S: Final = 0.2
 
 
+class RestoreUnknown(Unavailable):
+    """The replicas' release does not report the revision of a restore. A live run spools, as in an outage."""
+
+    advice = "upgrade the replicas"
+
+
 async def needs_rebinding(backend: Backend, header: Header) -> bool:
     """Return True if the store is a restored copy of the run's store, or has replaced it at the same addresses."""
     identity, url = backend.files.identity, backend.db.store.url
@@ -65,9 +71,9 @@ async def existed_at(backend: Backend, identity: int, time_ms: int, *, exact: bo
 
 
 async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
-    """Return True if the store was restored or copied, and an object was created since. Raises `Unavailable`.
+    """Return True if the store was restored or copied, and an object was created since.
 
-    Unlike the object's time, that needs no clock.
+    Unlike the object's time, that needs no clock. Raises `RestoreUnknown`, or `Unavailable` if a retry may succeed.
     """
     store, revision = backend.db.store, await backend.db.revision()
     (found,) = await backend.reader.read_stored([identity], revision)
@@ -75,11 +81,17 @@ async def is_newer_than_restore(backend: Backend, identity: int) -> bool:
         return False
     if (inheritance := backend.claimant.inheritance) and found.created > inheritance.revision:
         return True  # no replica knows that its directory was copied
-    for status in await store.status():
+    replicas = [status for status in await store.status() if status.cluster == store.cluster]
+    for status in replicas:
         # A replica that is behind may not have applied the start of this history yet.
-        if status.cluster == store.cluster and status.revision >= revision and status.restored_revision is not None:
+        if status.revision >= revision and status.restored_revision is not None:
             return 0 < status.restored_revision < found.created
-    raise Unavailable("no replica has reported the revision of the store's restore. If they are older, upgrade them")
+    if replicas and all(status.restored_revision is None for status in replicas):
+        raise RestoreUnknown(
+            f"the replicas' release cannot tell whether object {identity} is older than the store's restore, so the "
+            "run stays in its spool. Upgrade the replicas, and then run `synod md sync`"
+        )
+    raise Unavailable("no replica that is up to date has reported the revision of the store's restore")
 
 
 def stand_in_id(identity: int | str, created_ms: int) -> str:

@@ -14,6 +14,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.model import Artifact, Execution
 from synod.metadata.model.errors import AttemptNotStarted, NotFound, RunLost
 from synod.metadata.runs.attempts.order import AttemptUnknown
+from synod.metadata.runs.attempts.rollback import RestoreUnknown
 from synod.metadata.storage.artifact_root import RootAccess
 from synod.metadata.tracking.artifacts.file_queue import FileWork
 from synod.metadata.tracking.artifacts.files import UploadFailed
@@ -168,6 +169,9 @@ class Flusher:
             except RunLost:
                 raise
             except (Closed, LocalStoreRefused, AttemptUnknown):
+                return None
+            except RestoreUnknown as error:
+                self.warn_unreachable(error)
                 return None
             except (SynodError, OSError):
                 if not persisted and now() - began > UPLOAD_EVERY_S:

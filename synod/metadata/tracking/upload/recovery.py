@@ -19,6 +19,7 @@ from synod.metadata.backend import Backend
 from synod.metadata.model import FAILED, LEASE_ENDED, Execution
 from synod.metadata.model.errors import AttemptNotStarted, RunLost, WrongLayout
 from synod.metadata.runs.attempts.order import AttemptUnknown
+from synod.metadata.runs.attempts.rollback import RestoreUnknown
 from synod.metadata.runs.lifecycle.records import Attempt, End, Header
 from synod.metadata.runs.lifecycle.states import end_run
 from synod.metadata.storage.codec import decode_object
@@ -252,6 +253,8 @@ async def upload_run(
         run.status = on_success if all(complete) else "failed"
     except AttemptUnknown as error:
         run.problems.append(_ask_for_attempt(backend, run, error, independent=independent))
+    except RestoreUnknown as error:
+        run.problems.append(error.reason)
     except (Unavailable, Indefinite):
         run.status = "waiting"
         raise

@@ -6,13 +6,11 @@ import pytest
 from click.testing import CliRunner
 
 import synod
-from replica.client.errors import Unavailable
 from replica.kv.history import History
-from replica.node.administration.service import AdminService
 from synod.cli import main
 from synod.metadata import AsyncMetadata
-from synod.metadata.runs.attempts.rollback import is_newer_than_restore
-from tests.support.restores import restorable_store
+from synod.metadata.runs.attempts.rollback import RestoreUnknown, is_newer_than_restore
+from tests.support.restores import hide_restored_revision, restorable_store
 from tests.support.trainings import TIMEOUT_S, stop_local_replica
 
 pytestmark = pytest.mark.heavy
@@ -68,15 +66,11 @@ def test_a_token_that_may_only_read_the_prefix_suffices(store):
     assert are_newer(store.connect(token=token), old, new) == [False, True]
 
 
-def test_replicas_that_do_not_tell_make_the_caller_wait(store, monkeypatch):
-    async def status_of_last_release(self, request, context, status=AdminService.Status):
-        (reply := await status(self, request, context)).ClearField("restored_revision")
-        return reply
-
-    monkeypatch.setattr(AdminService, "Status", status_of_last_release)
+def test_replicas_that_do_not_tell_are_refused(store, monkeypatch):
+    hide_restored_revision(monkeypatch)
     old = create(store.connect())
     store.restore(store.back_up())
-    with pytest.raises(Unavailable, match="upgrade"):
+    with pytest.raises(RestoreUnknown, match="Upgrade"):
         are_newer(store.connect(), old)
 
 

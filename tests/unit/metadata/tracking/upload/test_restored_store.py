@@ -1,5 +1,6 @@
 """Trainings and spools that outlive a restore of their store."""
 
+import json
 import pickle
 import shutil
 
@@ -11,6 +12,7 @@ from click.testing import CliRunner
 import synod
 from replica.client.errors import WrongCluster
 from synod.cli import main
+from synod.cli.exit_status import NOT_DONE
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from synod.metadata.runs.attempts.rollback import PREVIOUS_ID_TAG
@@ -22,8 +24,8 @@ from synod.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.integration.console.support import served
 from tests.support.host_clocks import HostClocks
 from tests.support.releases import released_sources, run_cli
-from tests.support.restores import restorable_store
-from tests.support.trainings import wait_until
+from tests.support.restores import hide_restored_revision, restorable_store
+from tests.support.trainings import TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.heavy
 
@@ -297,6 +299,41 @@ def test_a_newer_object_of_a_host_whose_clock_is_behind_does_not_pass_for_an_inp
         assert md.put_artifact("Data", name="other").id == lost.id
     (synced,) = sync(md)
     assert (synced.status, len(md.edges(old.id)), md.edges(lost.id)) == ("uploaded", 1, [])
+
+
+@pytest.mark.parametrize("is_logged_later", [False, True])
+def test_replicas_that_cannot_date_an_input_stop_only_its_own_spool(store, monkeypatch, is_logged_later):
+    store.metadata().define_type("Data")
+    data = store.metadata().put_artifact("Data", name="old")
+    backup = store.back_up()
+    with store.metadata().execution(
+        "synod.run", inputs=[] if is_logged_later else [data.id], exit_timeout_s=0.1
+    ) as run:
+        run.log_input(data.id)
+        store.stop()
+    synod.start_run("later", offline=True).finish()
+    store.restore(backup)
+    with monkeypatch.context() as patch:
+        hide_restored_revision(patch)
+        result = CliRunner().invoke(main, ["md", "sync", "--json"])
+    refused, other = json.loads(result.stdout)
+    assert (result.exit_code, refused["status"], other["status"]) == (NOT_DONE, "failed", "uploaded")
+    assert "Upgrade the replicas" in refused["problems"][-1]
+    (synced,) = sync(md := store.metadata())
+    assert (synced.status, synced.state, len(md.edges(data.id))) == ("uploaded", "COMPLETE", 1)
+
+
+def test_a_training_does_not_wait_at_its_end_for_an_upgrade_of_the_replicas(store, monkeypatch, caplog):
+    store.metadata().define_type("Data")
+    data = store.metadata().put_artifact("Data", name="old")
+    backup = store.back_up()
+    with monkeypatch.context() as patch:
+        hide_restored_revision(patch)
+        with store.metadata().execution("synod.run", inputs=[data.id], exit_timeout_s=TIMEOUT_S):
+            store.restore(backup)
+    assert "Upgrade the replicas" in caplog.text
+    (synced,) = sync(store.metadata())
+    assert (synced.status, synced.state) == ("uploaded", "COMPLETE")
 
 
 def test_a_spool_describes_its_run_as_the_store_has_it(store):
