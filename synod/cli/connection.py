@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
+from click.core import ParameterSource
 
 from synod.cli.arguments import combine_options, timeout_option
 from synod.cli.exit_status import exit_on_error
@@ -72,6 +73,18 @@ connection_options = combine_options(
     tls_options,
     token_option,
 )
+
+
+def given_flags(*names: str) -> list[str]:
+    """Return those of the named options that are on the command line, for a command that this one advises.
+
+    A placeholder stands for the token. Variables need no repeating, since the shell still has them.
+    """
+    context, flags = click.get_current_context(), []
+    for option in context.command.params:
+        if option.name in names and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+            flags += [option.opts[0], "TOKEN" if option.name == "token" else str(context.params[option.name])]
+    return flags
 
 
 def client_options(*, endpoints: str, **given: Any) -> OptionFields:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
 
@@ -51,6 +52,8 @@ class Backend:
         db.run_migration = self.migration.upgrade
         self.index: DerivedIndex | None = None
         """Set by a console, whose connections share it."""
+        self.connection_flags: Sequence[str] = ()
+        """Set by `synod md sync`: its flags, other than ``--endpoints``, which an advised command needs too."""
         self.types = TypeCatalog(db)
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)
@@ -92,6 +95,11 @@ class Backend:
         self.truncator = PointTruncator(db, self.merger, partial(convert_object, db))
         self.journals = JournalWriter(db, self.series, self.appender, self.truncator)
         self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.point_space)
+
+    @property
+    def store_flags(self) -> list[str]:
+        """The flags with which an advised `synod md` command reaches this metadata store."""
+        return ["--prefix", self.keys.prefix.decode(), "--endpoints", self.db.store.url, *self.connection_flags]
 
 
 class BackendOwner(Protocol):

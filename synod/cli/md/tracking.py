@@ -13,7 +13,7 @@ from click.core import ParameterSource
 
 from replica.text.output import json_text, printable, printable_lines
 from synod.cli.arguments import reject_options
-from synod.cli.connection import connection_options, open_store
+from synod.cli.connection import connection_options, given_flags, open_store
 from synod.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
 from synod.cli.md.common import (
     find_ref,
@@ -66,7 +66,7 @@ def sync(
     from synod.metadata.tracking.upload.recovery import clean_spools, spooled_runs
 
     _check_options(directories, only_list=only_list, discard=discard, assume_dead=assume_dead)
-    runs = spooled_runs(directories, assume_dead=assume_dead)
+    runs = spooled_runs(directories, assume_dead=assume_dead, sync_flags=given_flags(*connection))
     if attempt and not (directories and len(runs) == 1):
         raise click.UsageError("--attempt takes the directory of one run in a spool; --list prints them")
     named = click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT
@@ -112,11 +112,14 @@ def _upload(
     from synod.metadata import AsyncMetadata
     from synod.metadata.tracking.upload.recovery import upload_run
 
+    flags = given_flags(*connection.keys() - {"endpoints"})
+
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
             assert run.header is not None
             backend = AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend
             backend.db.uploads_spool = True
+            backend.connection_flags = flags
             await upload_run(backend, run, independent=independent, attempt_number=attempt)
 
     problem = "a store in memory ends with its process; name another with --endpoints"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -67,8 +68,10 @@ class ClaimWriter:
 class ChangeWarning:
     """Warns once if an attempt looks like another training: it has another name, or starts over with other values."""
 
-    def __init__(self, run: int, predecessor: Predecessor, name: str | None, step: int | None) -> None:
-        self._run, self._predecessor, self._step = run, predecessor, step
+    def __init__(
+        self, run: int, predecessor: Predecessor, name: str | None, step: int | None, store_flags: Sequence[str]
+    ) -> None:
+        self._run, self._predecessor, self._step, self._store_flags = run, predecessor, step, store_flags
         self._changes: dict[str, str] = {}
         if name is not None and name != predecessor.name:
             self._changes[""] = f"the name was {predecessor.name!r} and is given as {name!r}"
@@ -92,9 +95,10 @@ class ChangeWarning:
         changes = list(self._changes.values())
         more = f"; and {len(changes) - CHANGES_SHOWN} more" if len(changes) > CHANGES_SHOWN else ""
         run, number = self._run, self._predecessor.number
+        detach = shlex.join(["synod", "md", "attempts", str(run), "--detach", str(number), *self._store_flags])
         _logger.warning(
             "%s",
             f"this job continues run {run}, but {'; '.join(changes[:CHANGES_SHOWN])}{more}. The earlier training stays "
-            f"as attempt {number}, and `synod md attempts {run} --detach {number}` makes it a run of its own. "
+            f"as attempt {number}, and `{detach}` makes it a run of its own. "
             f"For a separate run, give each training its own key, or fork: start_run(fork_from={run}, step=...)",
         )

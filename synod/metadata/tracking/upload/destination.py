@@ -60,4 +60,4 @@ class Destination:
         """Warn if what is uploaded from now on, under this name, looks like another training than the one before."""
         attempt = self.header.attempt or self.header.resume
         if predecessor is not None and attempt is not None:
-            self.changes = ChangeWarning(self.header.id, predecessor, name, attempt.step)
+            self.changes = ChangeWarning(self.header.id, predecessor, name, attempt.step, self.backend.store_flags)

@@ -117,7 +117,9 @@ class OutputRegistrar:
         version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
         self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
         withheld = [alias for alias in record.aliases if alias not in aliases]
-        self._uncommitted |= _explain_withheld(run, record, version, withheld, refusals, changed=changed)
+        self._uncommitted |= _explain_withheld(
+            run, record, version, withheld, refusals, changed=changed, store_flags=backend.store_flags
+        )
         if newer and (aside or not await txn.peek(backend.keys.edge_at(run, EdgeCode.OUTPUTS, newer.id))):
             self._uncommitted[name] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
@@ -304,6 +306,7 @@ def _explain_withheld(
     refusals: dict[str, str],
     *,
     changed: dict[str, str],
+    store_flags: list[str],
 ) -> dict[str, str]:
     """Return a warning for each alias that was not moved to a new version."""
     warnings, name = {}, record.name
@@ -315,7 +318,7 @@ def _explain_withheld(
         reason = refusals.get(alias, f"{change} after {since}")
         warnings[alias] = (
             f"run {run}: {version} is registered, but {reason}, so the alias stays as it "
-            f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
+            f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or '', *store_flags])}"
         )
     return warnings
 

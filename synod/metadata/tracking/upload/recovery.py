@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from graphlib import CycleError, TopologicalSorter
@@ -75,14 +75,18 @@ class SpooledRun(msgspec.Struct, kw_only=True):
                 self.status = "discarded"
 
 
-def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> list[SpooledRun]:
-    """List the runs in spools or run directories, by default in this user's spool; parents before children."""
+def spooled_runs(
+    paths: Iterable[Path] = (), *, assume_dead: bool = False, sync_flags: Sequence[str] = ()
+) -> list[SpooledRun]:
+    """List the runs in spools or run directories, by default in this user's spool; parents before children.
+
+    An advised `synod md sync` repeats ``sync_flags``.
+    """
     found = []
     for path in list(paths) or [spool_root()]:
         headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))
-        found += [
-            _inspect(each, assume_dead=assume_dead) for each in sorted({header.parent.parent for header in headers})
-        ]
+        directories = sorted({header.parent.parent for header in headers})
+        found += [_inspect(each, sync_flags, assume_dead=assume_dead) for each in directories]
     return _order_attempts(found)
 
 
@@ -136,7 +140,7 @@ def _measure_lifetime_ms(header: Header, directory: Path) -> int:
     return max(0, last_ms - attempt.clock.time_ms)
 
 
-def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
+def _inspect(directory: Path, sync_flags: Sequence[str], *, assume_dead: bool) -> SpooledRun:
     run = SpooledRun(directory=directory, assume_dead=assume_dead)
     for log in logs_in(directory):
         try:
@@ -157,7 +161,7 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
             run.status = "unknown"
             run.problems.append(
                 f"{recorded_writer(log.path) or 'a process on another host'} may still write to it, so it is kept. "
-                f"If that job has ended: synod md sync --assume-dead {shlex.quote(str(directory))}"
+                f"If that job has ended: synod md sync --assume-dead {shlex.join([*sync_flags, str(directory)])}"
             )
     return run
 
@@ -237,7 +241,7 @@ async def upload_run(
             run.status = "deleted"
             run.problems.append(
                 f"it was uploaded before, to run {deleted}, which has been permanently deleted. Nothing was added. "
-                f"To remove the spool too: synod md sync --discard {shlex.quote(str(run.directory))}"
+                f"To remove the spool too: {_discard_command(run)}"
             )
             return
         attempt = run.header.attempt
@@ -259,7 +263,7 @@ async def upload_run(
         run.status = "waiting"
         raise
     except AttemptNotStarted:
-        remedy = f"delete this one: synod md sync --discard {shlex.quote(str(run.directory))}"
+        remedy = f"delete this one: {_discard_command(run)}"
         if alone and not (independent or run.superseded):
             remedy = f"and this process trained on its own: {_sync_command(backend, run, '--independent')}"
         run.problems.append(
@@ -271,8 +275,7 @@ async def upload_run(
             run.status, run.state = "uploaded", stored.state
         else:
             run.problems.append(
-                f"{error.reason}. Its spool is kept; if you do not need what is left in it: "
-                f"synod md sync --discard {shlex.quote(str(run.directory))}"
+                f"{error.reason}. Its spool is kept; if you do not need what is left in it: {_discard_command(run)}"
             )
     except SynodError as error:
         run.problems.append(error.reason)
@@ -285,7 +288,7 @@ def _ask_for_attempt(backend: Backend, run: SpooledRun, error: AttemptUnknown, *
     assert run.header is not None
     assert run.header.attempt is not None
     started = datetime.fromtimestamp(run.header.attempt.time_ms / 1000, UTC)
-    listing = [str(error.run or "RUN"), "--prefix", backend.keys.prefix.decode(), "--endpoints", backend.db.store.url]
+    listing = [str(error.run or "RUN"), *backend.store_flags]
     options = [*["--independent"] * independent, "--attempt", "NUMBER"]
     return (
         f"{error.reason}. By its own clock it started at {started:%Y-%m-%d %H:%M:%S} UTC, and "
@@ -296,8 +299,13 @@ def _ask_for_attempt(backend: Backend, run: SpooledRun, error: AttemptUnknown, *
 
 def _sync_command(backend: Backend, run: SpooledRun, *options: str) -> str:
     """Return the command that repeats an upload with more options. The spool itself may name another store."""
-    repeated = [*["--assume-dead"] * run.assume_dead, "--endpoints", backend.db.store.url]
+    repeated = [*["--assume-dead"] * run.assume_dead, "--endpoints", backend.db.store.url, *backend.connection_flags]
     return shlex.join(["synod", "md", "sync", *repeated, *options, str(run.directory)])
+
+
+def _discard_command(run: SpooledRun) -> str:
+    """Return the command that deletes a spool, which contacts no store."""
+    return shlex.join(["synod", "md", "sync", *["--assume-dead"] * run.assume_dead, "--discard", str(run.directory)])
 
 
 async def _find_deleted_run(backend: Backend, header: Header) -> int:

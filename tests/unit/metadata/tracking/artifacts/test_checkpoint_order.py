@@ -184,7 +184,7 @@ def test_a_late_spool_does_not_undo_a_later_change_of_an_alias(job, start, tmp_p
     alias, *latest = job.sync(tmp_path / "node-0")
     assert job.md.aliases() == before
     assert (last := job.md.resolve("net")).custom["label"] == "old"
-    assert alias.endswith(f"synod md alias net@prod {last.name}")
+    assert f"synod md alias net@prod {last.name} --prefix {job.prefix} " in alias
     assert ["net@latest" in each and "net@3" in each for each in latest] == [True] * (change == "log")
 
 
@@ -266,7 +266,7 @@ def test_keep_spares_the_late_model_that_an_alias_would_have_protected(job, star
             run.log_model(weights, "net", aliases=aliases, keep=1)
     next_millisecond()
     log_model(job.start(key=None), tmp_path, "new")
-    kept = job.sync(tmp_path / "node-0")[0].rpartition("synod md alias net@prod ")[2]
+    kept = job.sync(tmp_path / "node-0")[0].rpartition("synod md alias net@prod ")[2].split()[0]
     assert [each.name for each in job.md.versions("net") if each.state == "PUBLISHED"][1:-1] == [kept]
 
 
@@ -323,7 +323,7 @@ def test_the_second_model_of_a_late_spool_leaves_an_alias_that_is_older_than_its
     job.md.alias("net@prod", "candidate@1")
     (problem,) = job.sync(tmp_path / "node-0")
     assert job.md.resolve("net@prod").custom["label"] == "chosen"
-    assert problem.endswith("synod md alias net@prod net@2")
+    assert "synod md alias net@prod net@2 " in problem
 
 
 def test_a_model_that_was_logged_after_a_deletion_is_not_reported_as_logged_before(job, start, tmp_path):  # noqa: F811

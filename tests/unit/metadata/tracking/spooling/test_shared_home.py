@@ -5,6 +5,7 @@ import fcntl
 import json
 import os
 import random
+import shlex
 import shutil
 import socket
 import sys
@@ -210,6 +211,21 @@ def test_a_run_that_died_on_another_host_is_ended_on_request(foreign_log):
     assert "--assume-dead" in command("sync").output
     command("sync", "--assume-dead", status=2)
     assert sync("--assume-dead", foreign_log.path.parent) == ("uploaded", "FAILED", 1)
+
+
+@pytest.mark.usefixtures("foreign_log")
+def test_the_advice_for_a_dead_job_repeats_the_store_that_was_named(home):
+    named = ["--endpoints", f"file:{home}/another store"]
+    command("sync", *shlex.split(command("sync", *named).stderr.rpartition("synod md sync ")[2]))
+    assert "FAILED" in command("ls", *named).output
+
+
+def test_the_advice_to_discard_repeats_that_the_job_is_dead(foreign_log, home):
+    copy = shutil.copytree(foreign_log.path.parent, home / "copy")
+    (row,) = json.loads(command("sync", "--json", "--assume-dead", foreign_log.path.parent).stdout)
+    command("delete", row["id"], "--endpoints", f"file:{home}/data")
+    advice = command("sync", "--assume-dead", copy).stderr.rpartition("synod md sync ")[2]
+    assert sync(*shlex.split(advice))[0] == "discarded"
 
 
 def test_a_log_of_an_earlier_release_is_finished_by_its_result(foreign_log):
