@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import TypeAlias
 
 import msgspec
 
@@ -46,10 +47,12 @@ from synod.metadata.query.candidates import EDGE_BATCH
 from synod.metadata.query.copies import is_copy_of, read_same_files
 from synod.metadata.query.impact_paths import DELETED_RUN, TO_CHILD, TO_PARENT, GraphFacts, Paths, find_uses, name_of
 from synod.metadata.query.lineage import LineageWalker
-from synod.metadata.query.untraced import describe_orphans, describe_unversioned_uses
+from synod.metadata.query.untraced import describe_frame_uses, describe_orphans, describe_unversioned_uses
 from synod.metadata.storage.batching import map_concurrently
 from synod.metadata.storage.index_keys import entry_owner
 from synod.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
+
+_ByDigest: TypeAlias = dict[str, list[Artifact]]
 
 
 class Consumer(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,14 +108,18 @@ class ImpactReader:
         Raises:
             InvalidValue: it is not an artifact.
         """
-        graph, types = await self._read_downstream(ref, at, nodes_max)
+        graph, types, digested = await self._read_downstream(ref, at, nodes_max)
         version = graph.nodes[graph.root]
         if not isinstance(version, Artifact):
             raise InvalidValue(f"{version.label} is not an artifact, so nothing can have used it")
         affected, repaired, repairs = find_uses(graph, await self._read_facts(graph, version))
-        unversioned, orphans = await asyncio.gather(
+        references = [each for same in digested.values() for each in same]
+        unversioned, orphans, frames = await asyncio.gather(
             describe_unversioned_uses(self._backend, types, version, graph.revision),
             describe_orphans(self._backend, types, version, {version.id, *affected}, graph.revision, most=nodes_max),
+            describe_frame_uses(
+                self._backend, references, version, {*affected, *repaired}, graph.revision, most=nodes_max
+            ),
         )
         ends = [f"the search reached its limit at {name_of(graph.nodes[each])}" for each in sorted(graph.cut)]
         models, runs = await self._describe(graph, affected)
@@ -126,7 +133,7 @@ class ImpactReader:
             repaired_runs=repaired_runs,
             complete=not graph.cut,
             revision=graph.revision,
-            unfollowed=(*unversioned, *orphans, *ends),
+            unfollowed=(*unversioned, *orphans, *ends, *frames),
         )
 
     async def _read_facts(self, graph: Lineage, version: Artifact) -> GraphFacts:
@@ -143,8 +150,10 @@ class ImpactReader:
         inputs = await self._backend.reader.neighbour_ids(children, EdgeCode.INPUTS, graph.revision)
         return GraphFacts(annotations, with_other_version, {run for run in children if inputs[run]})
 
-    async def _read_downstream(self, ref: Ref, at: int | None, nodes_max: int) -> tuple[Lineage, list[TypeDef]]:
-        """Return the downstream lineage with the uses that it omits, and the store's types."""
+    async def _read_downstream(
+        self, ref: Ref, at: int | None, nodes_max: int
+    ) -> tuple[Lineage, list[TypeDef], _ByDigest]:
+        """Return the downstream lineage with the uses that it omits, the store's types, and its files and frames."""
         walk = partial(self._walker.lineage, direction="down", hops=NODES_MAX)
         graph = await walk(ref, at=at, nodes_max=nodes_max)
         types, digested = await asyncio.gather(
@@ -171,19 +180,19 @@ class ImpactReader:
             visited.update(nodes)
             found = await map_concurrently(partial(self._read_implied, graph, types, digested), sources, EDGE_BATCH)
             await map_concurrently(attach, [edge for implied in found for edge in implied], EDGE_BATCH)
-        return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut)), types
+        return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut)), types, digested
 
-    async def _read_digested(self, revision: int) -> dict[str, list[int]]:
-        """Return the ids of the files and frames that runs have logged as inputs, by digest, which has no index."""
+    async def _read_digested(self, revision: int) -> _ByDigest:
+        """Return the files and frames that runs have logged as inputs, by digest, which has no index."""
         items = await self._backend.db.read_prefix(self._backend.keys.external(DIGESTED_PREFIX), revision)
-        found: dict[str, list[int]] = {}
+        found: _ByDigest = {}
         for each in await self._backend.reader.read_stored([int(item.value) for item in items], revision):
             if isinstance(each, Artifact) and each.type == DATASET_REFERENCE_TYPE and each.digest:
-                found.setdefault(each.digest, []).append(each.id)
+                found.setdefault(each.digest, []).append(each)
         return found
 
     async def _read_implied(
-        self, graph: Lineage, types: list[TypeDef], digested: dict[str, list[int]], node: AnyObject
+        self, graph: Lineage, types: list[TypeDef], digested: _ByDigest, node: AnyObject
     ) -> list[Edge]:
         """Return edges to what depends on an object outside the lineage. `space.provenance` mirrors these paths."""
         if isinstance(node, Execution):
@@ -193,7 +202,7 @@ class ImpactReader:
         by_mlflow, recorded = await asyncio.gather(
             self._read_mlflow_uses(node, types, graph.revision), self._read_recorded_uses(node, types, graph.revision)
         )
-        by_digest = digested.get(node.digest, []) if is_data_version(node) else []
+        by_digest = [each.id for each in digested.get(node.digest, [])] if is_data_version(node) else []
         return [Edge(source=node.id, target=each, kind="dependency") for each in by_mlflow + by_digest] + recorded
 
     async def _read_relatives(self, run: Execution, types: list[TypeDef], revision: int) -> list[Edge]:

@@ -1,8 +1,8 @@
-"""What an impact analysis cannot trace: models without any provenance, and uses that name no version."""
+"""What an impact analysis cannot trace: models without any provenance, frames, and uses that name no version."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from replica.text.asset_names import split_name
 from synod.metadata.assets.references import LATEST
@@ -17,6 +17,7 @@ from synod.metadata.model import (
     TypeDef,
 )
 from synod.metadata.objects.input_records import PUBLISHED_IN_TAG, is_data_version, recorded_inputs
+from synod.metadata.query.impact_paths import name_of
 from synod.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number, type_range
 
 
@@ -33,6 +34,29 @@ async def describe_unversioned_uses(
     if not await backend.reader.ids_by_name(references, names, revision):
         return []
     return [f"runs of MLflow's client logged the data set {asset} without saying which version"]
+
+
+async def describe_frame_uses(
+    backend: Backend,
+    digested: Iterable[Artifact],
+    version: Artifact,
+    known: Collection[int],
+    revision: int,
+    *,
+    most: int,
+) -> list[str]:
+    """Describe the runs outside ``known`` that logged a frame, newest first and at most ``most``.
+
+    Reading a file into a frame changes its digest, so a frame's digest can prove a use, but never rule one out.
+    """
+    frames = [each.id for each in digested if "path" not in each.custom]
+    if not frames or not is_data_version(version):
+        return []
+    consumers = await backend.reader.neighbour_ids(frames, EdgeCode.CONSUMERS, revision)
+    ids = sorted({run for runs in consumers.values() for run in runs}.difference(known), reverse=True)
+    runs = filter(None, await backend.reader.read_stored(ids[:most], revision))
+    notes = [f"the run {name_of(run)} logged a frame, which may have been read from {version.name}" for run in runs]
+    return notes + [f"{len(ids) - most} older runs logged a frame too"] * (len(ids) > most)
 
 
 async def describe_orphans(

@@ -85,6 +85,20 @@ def test_a_file_or_a_frame_with_the_bytes_of_a_version_stands_for_it(md, train, 
     assert [each.name for each in md.impact(old).models] == ["tuned@1", "net@1"]
 
 
+def test_a_frame_with_another_digest_leaves_the_answer_open(md, train, tmp_path):
+    (table := tmp_path / "table.csv").write_text("id,city\n1,Romme\n")
+    version, frame = md.publish(md.draft("dataset", "d", data=table)), {"id": [1], "city": ["Romme"]}
+    table.write_text("id,city\n1,Rome\n")
+    train("other-file", table)
+    train("known", version, frame)
+    assert md.impact(version).unfollowed == ()
+    model = train("unknown", frame)
+    found = md.impact(version)
+    assert [each.name for each in found.runs] == ["known"]
+    assert found.unfollowed == ("the run unknown logged a frame, which may have been read from d@1.0.0",)
+    assert md.impact(model).unfollowed == ()
+
+
 def test_the_evaluation_of_a_logged_model_is_a_use_of_its_version(md, train):
     md.store.call(lambda store: md._inner(store).backend.types.define_built_in("synod.logged_model"))
     logged = md.put_artifact("synod.logged_model")
