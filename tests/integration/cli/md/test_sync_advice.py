@@ -19,16 +19,16 @@ pytestmark = [pytest.mark.heavy, pytest.mark.timeout(300)]
 @pytest.fixture(scope="module")
 def flags(tmp_path_factory):
     """Yield the flags that reach a cluster with mutual TLS, which is not the chosen store."""
-    folder = str(tmp_path_factory.mktemp("with tls") / "cluster")
-    done("cluster", "up", "--folder", folder, "--replicas", "1", "--base-port", "0", "--tls")
+    directory = str(tmp_path_factory.mktemp("with tls") / "cluster")
+    done("cluster", "up", "--folder", directory, "--replicas", "1", "--base-port", "0", "--tls")
     try:
         done("use", "local:")
-        cluster = Cluster.open(folder)
+        cluster = Cluster.open(directory)
         access = cluster.access
         tls = ["--tls-authority", access.authority, "--tls-certificate", access.certificate, "--tls-key", access.key]
         yield ["--endpoints", cluster.endpoints[0], "--timeout", str(TIMEOUT_S), *tls]
     finally:
-        done("cluster", "down", "--folder", folder)
+        done("cluster", "down", "--folder", directory)
 
 
 @pytest.fixture
