@@ -69,7 +69,8 @@ def _fill_row(row: Row, task: Task, steps: Mapping[Site, Step], size: int, *, is
 def _measure(site: Site, step: Step, facts: Facts, *, is_offline: bool) -> tuple[object, Cost]:
     servers, replicas = ([], {}) if is_offline else (site.servers, site.own_replicas)
     site.start_client(step.function if isinstance(step, Call) else commands.run)
-    Meter(site.servers).read_when_idle()  # no task pays for the work that an earlier one has deferred
+    site.take_snapshots()  # no task pays for the work that an earlier one has deferred
+    Meter(site.servers).read_when_idle()
     site.client_usage.clear()
     with probing_loops(replicas) as longest_iterations_s:
         meter = Meter(servers)

@@ -17,6 +17,7 @@ from bench.micro.go import running_load
 from bench.micro.harness import running_cluster
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment
 from bench.targets.clusters import leader_first
+from deploy.administration import admin
 from replica.system.children import package_environment, python_command
 
 Facts: TypeAlias = dict[str, Any]
@@ -79,6 +80,13 @@ class Site:
             self.own_replicas |= {each.process: each.client for each in cluster.layout.replicas}
         self.facts["endpoints"] = endpoints = leader_first(cluster)
         self.environment |= {"SYNOD_ENDPOINTS": endpoints, "ETCDCTL_ENDPOINTS": endpoints.partition(",")[0]}
+
+    def take_snapshots(self) -> None:
+        """Snapshot what Synod's replicas have applied. A snapshot that fell due later would merge its layers too."""
+        for address in self.own_replicas.values():
+            status = admin.status(address)
+            if status.applied > status.snapshot_frontier:
+                admin.take_snapshot(address)
 
     def run(self, program: str, *arguments: str) -> str:
         """Run a command in the site's directory, and return what it printed. Raises `TaskFailed`."""
