@@ -159,6 +159,7 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code a
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py
 
+# mypy's time grows exponentially with the nesting of a NumPy expression. `--line-checking-stats FILE` finds such a line.
 .PHONY: check-newest-types
 check-newest-types: ## the type checker under Python 3.14, which has the newest pinned NumPy
 	@"$(PYTHON)" scripts/install_peers.py python-image

@@ -92,7 +92,9 @@ def mencius_ms(rates: Times, hops: Times, commits: Times, skips: Times) -> Times
             proposed = np.minimum(caused, passed[needed, peer])
             learned = proposed + np.where(caused <= proposed, skips[peer, at], commits[peer, at])
             # A log is learned in order, and its commands only by their commits.
-            executed = np.maximum(executed, np.maximum(learned, _latest(own_times[peer], proposed) + commits[peer, at]))
+            committed = _latest(own_times[peer], proposed) + commits[peer, at]
+            learned = np.maximum(learned, committed)
+            executed = np.maximum(executed, learned)
         means.append((executed - probes).mean())
     return np.array(means)
 
@@ -146,7 +148,8 @@ def epaxos_ms(write_rates: Times, read_rates: Times, paths: EPaxosPaths) -> tupl
     executed = np.full(len(all_times), -np.inf)
     for source in np.unique(sources).tolist():
         positions, peer = np.flatnonzero(sources == source), source % count
-        found = np.searchsorted(times[positions], all_times + reach[origins, peer], side="left")
+        reached = all_times + reach[origins, peer]
+        found = np.searchsorted(times[positions], reached, side="left")
         found *= is_write | (source < count)  # two reads do not interfere
         dependencies[source] = np.concatenate(([-1], positions))[found]
         their_times = np.concatenate(([-np.inf], times[positions]))[found]

@@ -118,7 +118,8 @@ def _check(columns: Columns, constraint: Constraint, among: Ints) -> tuple[Ints,
     if not constraint.pairs:
         return among[_hold(comparisons, among, among)], True
     for column in (columns[each] for each in joins):
-        among = among[column.is_present[column.codes[among]]]
+        is_present = column.is_present[column.codes[among]]
+        among = among[is_present]
     if not len(among):
         return among, True
     # Equal rows are compared once. They are sorted by their join columns, so each group is contiguous.
@@ -164,9 +165,11 @@ def _most_conflicting(comparisons: list[Comparison], rows: Ints, begins: Bits, c
             each = partners[begin : begin + step]
             left = np.repeat(np.arange(begin, begin + len(each)), each)
             number = np.arange(len(left)) - np.repeat(np.cumsum(each) - each, each)
-            right = starts[left] + (
-                number if complete else (left + number * sizes[left] // partners[left]) % sizes[left]
-            )
+            if not complete:
+                size = sizes[left]
+                spread = number * size // partners[left]
+                number = (left + spread) % size
+            right = starts[left] + number
             violated = _hold(comparisons, rows[left], rows[right]) & ((left != right) | (counts[left] > 1))
             yield from ((left[violated], right[violated]), (right[violated], left[violated]))
 

@@ -71,7 +71,9 @@ class NumericRelations:
             if mine:
                 others = [self._deviation(each, cells) for each in relations if each.numbers != cells.column]
                 deviation = self._deviation(mine[0], cells)
-                result = np.maximum(result, deviation - np.max(others, axis=0) if others else deviation)
+                if others:
+                    deviation = deviation - np.max(others, axis=0)
+                result = np.maximum(result, deviation)
         return result[:, None]
 
     def _deviation(self, relation: Relation, cells: Cells) -> Floats:

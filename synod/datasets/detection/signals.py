@@ -167,7 +167,8 @@ def _infer_precisions(signal: _Signal, labels: Labels, is_flagged: Bits) -> Floa
     likelihoods = np.zeros((size, len(PRECISIONS)))
     missed = (strengths > 0) & ~is_flagged
     chances = np.outer(strengths[missed], PRECISIONS)
-    np.add.at(likelihoods, labels.columns[missed], np.log(np.where(is_wrong[missed, None], chances, 1 - chances)))
+    observed = np.where(is_wrong[missed, None], chances, 1 - chances)
+    np.add.at(likelihoods, labels.columns[missed], np.log(observed))
     likelihoods[np.unique(labels.columns[(strengths > 0) & is_flagged & is_wrong])] += np.log(FLAGGED_LIKELIHOODS)
     is_clean = np.bincount(labels.columns, is_wrong, size) == 0
     clean_evidence = np.bincount(labels.columns, minlength=size) * is_clean * np.log(CLEAN_LIKELIHOOD)

@@ -101,9 +101,12 @@ class GroupVote:
         """Return the exceptions whose value occurs in other groups too, and has the form of its group's majority."""
         column = self._column
         rows = self._voters[self._choice[self._voters] != leading[self._voters]]
-        rows = rows[column.counts[column.codes[rows]] > self._counts[self._choice[rows]]]
+        in_column, in_group = column.counts[column.codes[rows]], self._counts[self._choice[rows]]
+        rows = rows[in_column > in_group]
         forms = np.array([form(value) for value in column.values], dtype=object)
-        return np.asarray(rows[forms[column.codes[rows]] == forms[self._value[leading[rows]]]])
+        own, majority = column.codes[rows], self._value[leading[rows]]
+        has_form = forms[own] == forms[majority]
+        return np.asarray(rows[has_form])
 
     def _leading(self, scores: Floats | Ints) -> Ints:
         """Return for each row the best candidate of its group, or -1."""

@@ -61,7 +61,8 @@ def _pooled(pieces: Array, starts: Array, pool: Pool | None) -> Array:
         return np.asarray(means, np.result_type(pieces, np.float32))
     if pool == "max":
         return np.asarray(np.maximum.reduceat(pieces, starts))
-    return np.asarray(pieces[ends - 1 if pool == "last" else starts])
+    chosen = ends - 1 if pool == "last" else starts
+    return np.asarray(pieces[chosen])
 
 
 def aligned_labels(

@@ -93,8 +93,10 @@ class Findings:
         if measure is None:
             raise InspectionError("these findings score no single units: inspect with 'correlation'")
         sheet, column = self.sheet(measure, model=model, layer=layer), self.hypotheses.index(hypothesis)
-        order = np.argsort(-np.abs(np.nan_to_num(sheet.strength[:, column])), kind="stable")
-        return [sheet.line(self.hypotheses, unit, column) for unit in order[sheet.believed[order, column]][:count]]
+        strength = np.nan_to_num(sheet.strength[:, column])
+        order = np.argsort(-np.abs(strength), kind="stable")
+        is_believed = sheet.believed[order, column]
+        return [sheet.line(self.hypotheses, unit, column) for unit in order[is_believed][:count]]
 
     def strong_units(self) -> list[Finding]:
         """Return the findings that get examples: the best unit of each leading hypothesis, then the strongest pairs."""
