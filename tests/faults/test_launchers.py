@@ -19,7 +19,7 @@ RANK = """
 
 
 def mpirun(rank, **slurm):
-    return {"OMPI_COMM_WORLD_SIZE": "3", "OMPI_COMM_WORLD_RANK": str(rank), **slurm}
+    return {"OMPI_COMM_WORLD_SIZE": "3", "OMPI_COMM_WORLD_RANK": str(rank), "PMIX_NAMESPACE": "job@1", **slurm}
 
 
 LAUNCHES = {

@@ -331,7 +331,7 @@ def test_an_offline_branch_forks_a_complete_offline_training_in_any_order(job, n
 @pytest.mark.parametrize("is_complete", [False, True])
 @pytest.mark.usefixtures("late_launches")
 def test_the_spool_of_a_rank_goes_where_that_of_its_rank_0_went(job, new_tracker, monkeypatch, is_complete):
-    monkeypatch.setenv("MASTER_PORT", "29500")
+    monkeypatch.setenv("TORCHELASTIC_RUN_ID", "job")
     source = train(new_tracker(key=None), None if is_complete else PREEMPTED)
     first, second = branch(new_tracker(key=None, offline=True), source.identity), new_tracker(key=None, offline=True)
     second.rank, second.identity = 1, first.identity

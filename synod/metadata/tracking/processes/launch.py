@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import PurePath
 from typing import Final
 
@@ -45,10 +45,9 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
             # AGENT/attempt_COUNT/RANK/error.json
             if agent := PurePath(environment.get("TORCHELASTIC_ERROR_FILE", "")).parent.parent.parent.name:
                 restarts[storable_text(f"torchrun {agent}")], unique = count, True
-    name = " ".join([*(f"{launcher} {count}" for launcher, count in restarts.items()), *parts])
     return Launch(
         rank=rank,
-        name=storable_text(name),
+        name=_name(restarts, parts),
         unique=unique,
         restarts=restarts,
         explicit=explicit,
@@ -69,6 +68,15 @@ def same_launch(own: Launch, other: Launch) -> bool:
     return own.name == other.name or (spans_steps and own.restarts == other.restarts)
 
 
+def stops_ranks_before_restart(launch: Launch) -> bool:
+    """Return True if no rank of a launch without a unique name can outlive it.
+
+    The agents of ``torchrun`` stop their workers before they meet for a restart, and ``mpirun`` ends after its ranks.
+    """
+    # Only torchrun's names have several words after the restart counts: the rendezvous id and the port.
+    return "mpi" in launch.group or " " in launch.name.removeprefix(_name(launch.restarts, [""]))
+
+
 def is_identified(launch: Launch) -> bool:
     """Return True if a variable or the caller says which launch a process belongs to."""
     return bool(launch.name or launch.group)
@@ -78,6 +86,10 @@ def process_age_ms() -> int:
     """Return how long this process has provably run; 0 if the system does not tell."""
     age_s = process_age_s()
     return 0 if math.isinf(age_s) else int(1000 * age_s)
+
+
+def _name(restarts: Mapping[str, int], parts: Sequence[str]) -> str:
+    return storable_text(" ".join([*(f"{launcher} {count}" for launcher, count in restarts.items()), *parts]))
 
 
 def _group(environment: Mapping[str, str], *, has_ranks: bool) -> dict[str, str]:

@@ -2,8 +2,9 @@
 
 A launch with a unique name has one attempt, or several in a row. Where launches may look alike, the rank must also
 agree with the attempt on the step, and takes none if a second attempt fits as well. Its spool may also arrive before
-that of its own rank 0, so it takes only an attempt that has provably started while the rank ran. A restart of its
-launch, however quick, comes after that.
+that of its own rank 0, so it takes only an attempt that has provably started while the rank ran. That rules out a
+restart only if the launcher stops every rank first. A rank of any other launcher may outlive its launch, so the user
+states its attempt.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from synod.metadata.model.clocks import lead_ms
 from synod.metadata.runs.attempts.order import AttemptUnknown
 from synod.metadata.runs.attempts.records import StoredAttempt
 from synod.metadata.runs.lifecycle.records import Attempt
-from synod.metadata.tracking.processes.launch import same_launch
+from synod.metadata.tracking.processes.launch import same_launch, stops_ranks_before_restart
 
 
 def choose_attempt(
@@ -82,8 +83,11 @@ def _fits(own: Attempt, stored: StoredAttempt) -> bool:
 
 
 def _started_together(own: Attempt, stored: StoredAttempt, together_ms: float) -> bool:
-    """Return True if an attempt has provably started after a rank's process, and within ``together_ms`` of its call."""
-    if (lead := lead_ms(stored.clock, own.clock)) is None:
+    """Return True if an attempt has provably started after a rank's process, and within ``together_ms`` of its call.
+
+    Returns False if the rank may have outlived its launch, since a restart could then have done so too.
+    """
+    if not stops_ranks_before_restart(own.launch) or (lead := lead_ms(stored.clock, own.clock)) is None:
         return False
     ahead_ms, error_ms = lead
     return ahead_ms - error_ms >= -own.process_age_ms and ahead_ms + error_ms <= together_ms

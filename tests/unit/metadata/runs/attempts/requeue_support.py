@@ -82,8 +82,9 @@ def job(local_store, monkeypatch):
 
 @pytest.fixture
 def alike_launches(monkeypatch):
-    """Identify this process's launches by a job of Slurm alone, so that they all have one name."""
-    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    """Launch this process as torchrun does on several nodes of a Slurm job, so that its launches all have one name."""
+    for name, value in {"SLURM_JOB_ID": "7", "TORCHELASTIC_RUN_ID": "job", "GROUP_WORLD_SIZE": "2"}.items():
+        monkeypatch.setenv(name, value)
 
 
 def losses(job, run):

@@ -493,6 +493,8 @@ def test_a_task_never_truncates_the_run_of_a_rank_0(job, become_task):
 def become_rank(monkeypatch):
     """Return a function that makes this process a rank of mpirun, in a job step or in the batch script."""
 
+    monkeypatch.setenv("PMIX_NAMESPACE", "prterun-node-1@1")
+
     def become(rank, step=""):
         for name, value in {"SLURM_JOB_ID": 7, "SLURM_STEP_ID": step, "OMPI_COMM_WORLD_RANK": rank}.items():
             monkeypatch.setenv(name, str(value))

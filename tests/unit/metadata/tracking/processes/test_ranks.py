@@ -234,11 +234,10 @@ def test_a_clock_that_is_ahead_does_not_make_a_rank_resume_over_its_rank_0(job, 
 
 
 @pytest.mark.parametrize("is_synchronized", [False, True])
+@pytest.mark.usefixtures("alike_launches")
 def test_a_spooled_rank_does_not_take_an_earlier_launch_for_that_of_its_unsynced_rank_0(
     job, hosts, monkeypatch, is_synchronized
 ):
-    for name, value in {"MASTER_ADDR": "pod-0", "MASTER_PORT": "1"}.items():
-        monkeypatch.setenv(name, value)
     monkeypatch.setattr(fluent, "process_age_ms", lambda: 0)
     spools = []
     for number, (host, rank) in enumerate([("leader", 0), ("leader", 0), ("worker", 1)]):
@@ -266,6 +265,31 @@ def test_a_spooled_rank_does_not_take_a_quick_restart_for_its_own_launch(job, ho
     (problem,) = job.sync(spool)
     assert "whose rank 0 is not synced yet" in problem
     assert job.sync(first) == job.sync(spool) == []
+    assert logged_by_ranks(job) == [[1], []]
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"MASTER_ADDR": "pod-0", "MASTER_PORT": "1"},
+        {"SLURM_JOB_ID": "7"},
+        {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "3", "MASTER_PORT": "1", "SLURM_PROCID": "5"},
+    ],
+    ids=str,
+)
+def test_a_spooled_rank_that_outlives_its_launch_does_not_join_the_restart(job, hosts, monkeypatch, variables):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    spool = hosts.switch("worker", is_synchronized=True)
+    rank, leaders = log(job.start(rank=1, offline=True), [1], "own"), []
+    for name in ("first", "second"):
+        leaders.append(hosts.switch("leader", is_synchronized=True, spool=name))
+        job.start(rank=0, offline=True).finish(PREEMPTED)
+    rank.finish(PREEMPTED)
+    assert not job.sync(leaders[1])
+    (problem,) = job.sync(spool)
+    assert not job.sync(leaders[0])
+    assert follow_advice(problem, 1).exit_code == 0
     assert logged_by_ranks(job) == [[1], []]
 
 
