@@ -25,7 +25,7 @@ from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_
 from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
-from synod.metadata.uploads.manifests import find_references, read_registrations
+from synod.metadata.uploads.manifests import find_references, is_abandoned, read_registrations
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 """With a version's id, a directory that has exactly its files, whatever its run has logged since."""
@@ -165,6 +165,8 @@ class ProxyPaths:
         if await self._backend.files.is_retired(txn, file):
             return "it was deleted or removed as garbage, and a late request may remove it again. Use another name"
         if file.kind != "mlflow":
+            if await is_abandoned(self._backend, txn, file):
+                return "what lay in that directory has moved or was deleted. Ask for the version's download URI again"
             return await self.find_sharer(txn, stored.removesuffix(file.inner).removesuffix("/"))  # it has one manifest
         if obstacle := await self.find_other_writer(txn, file):
             return obstacle

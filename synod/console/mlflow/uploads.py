@@ -110,15 +110,16 @@ class ArtifactUploads:
         path = await paths.version_path(*found) if found else check_path(path)
         reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         if (owner := await paths.run_of(path)) is not None:
-            versions = await SourceVersions(self._root, backend, reading, paths.scope).read(owner.run)
             stored = await self._stored_paths(paths, backend, owner, path, revision)
-            stored += await versions.find_for_deletion(owner.name)
             run, name = owner.run, owner.name
         else:
             stored, (run, name) = [path], await paths.private_run_of(path)
             is_above_groups = parse_path(f"/{path}") is None and await self._is_directory(path)
             if is_above_groups and await _protects_files(backend, revision):
                 raise WrongState(f"the store protects its versions, which {path!r} may hold. Nothing was deleted")
+        if run:
+            versions = await SourceVersions(self._root, backend, reading, paths.scope).read(run)
+            stored += await versions.find_for_deletion(name)
         for each in stored:
             await paths.scope.require(each, write=True)
             if obstacle := await paths.find_sharer(reading, each):

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from posixpath import basename
+from typing import Final
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -26,6 +28,9 @@ from synod.metadata.objects.file_registry import MANIFEST
 from synod.metadata.storage.file_paths import FilePath, parse_path, upload_directory
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.manifests import CHANGE_ACTION, read_files, require_mutable, to_entry, write_manifest
+
+_MOVE_LOCKS: Final = WeakValueDictionary[tuple[ArtifactRoot, str], asyncio.Lock]()
+"""By a version's path in a console's root. Uploads at once, and a client's retries, then copy it only once."""
 
 
 class VersionDirectory:
@@ -54,16 +59,22 @@ class VersionMove:
     URI and its manifest, unless the version has changed meanwhile. The others follow it, and so still share its files.
 
     Args:
-        places: with one path. Those whose versions have another manifest than the first are left alone.
+        places: with one path. Those whose versions have another URI or manifest than the first are left alone.
     """
 
     def __init__(self, root: ArtifactRoot, store: MlflowStore, run: int, places: Sequence[VersionPath]) -> None:
         self._root, self._store, self._backend, self._run = root, store, store.metadata.backend, run
         self._first, *others = places
-        self._others = [each for each in others if each.version.custom[MANIFEST] == places[0].version.custom[MANIFEST]]
+        self._others = [each for each in others if _have_same_files(each, self._first)]
 
     async def run(self, upload: str) -> str | None:
         """Return the versions' place for the file at ``upload`` afterwards, or None if the first one has changed."""
+        async with _MOVE_LOCKS.setdefault((self._root, self._first.top), asyncio.Lock()):
+            version = self._first.version
+            current = await self._backend.assets.artifacts([version.id], self._backend.db.newest_revision)
+            return await self._move(upload) if [each.revision for each in current] == [version.revision] else None
+
+    async def _move(self, upload: str) -> str | None:
         db, first = self._backend.db, self._first
         if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(first.top):
             return first.path  # they lie among another store's files, which this one's readers must not get
@@ -134,6 +145,10 @@ class VersionMove:
         with suppress(SynodError, ContentError, OSError):
             if await self._backend.files.abandon(group):
                 await asyncio.to_thread(self._root.delete, group.directory)
+
+
+def _have_same_files(one: VersionPath, other: VersionPath) -> bool:
+    return one.top == other.top and one.version.custom[MANIFEST] == other.version.custom[MANIFEST]
 
 
 def _parse(uri: str) -> FilePath:

@@ -100,6 +100,13 @@ async def find_references(backend: Backend, txn: TransactionBuilder, path: FileP
     ]
 
 
+async def is_abandoned(backend: Backend, txn: TransactionBuilder, path: FilePath) -> bool:
+    """Return True if the last artifact has left the upload that holds a path, so that `gc` will remove it."""
+    if path.kind != "upload" or await find_references(backend, txn, path):
+        return False
+    return bool(await txn.get_prefix(backend.keys.file_records_of(path.group)[1]))
+
+
 async def read_batch(
     backend: Backend, txn: TransactionBuilder, path: FilePath, ids: Sequence[int], done: Collection[int] = ()
 ) -> tuple[list[Holder], set[int] | None]:

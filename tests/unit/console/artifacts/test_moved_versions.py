@@ -7,6 +7,8 @@ import pytest
 
 from synod.console.artifacts.root import ArtifactRoot, PendingFile
 from synod.console.artifacts.scope import ArtifactScope
+from synod.console.mlflow import version_copies
+from synod.console.mlflow.version_copies import VersionMove
 from synod.datasets.content import Changed, NoData
 from synod.filestore.sources import local_path
 from synod.metadata.storage.file_paths import parse_path
@@ -200,6 +202,7 @@ async def test_an_upload_and_a_registration_that_overtake_a_move_are_kept(site, 
     paused, resumed = pause_commit(monkeypatch, lambda path: "/m-" in path)
     slow = asyncio.create_task(site.put(run, "model/MLmodel", b"patched"))
     await eventually(lambda: paused or slow.done(), "the copy")
+    monkeypatch.setattr(version_copies, "_MOVE_LOCKS", {})  # the other upload goes to another console
     copy = await site.register(run, "", "models:/net/1")
     await site.put(run, f"model/{name}", b"quick")
     resumed.set()
@@ -221,3 +224,47 @@ async def test_a_version_that_the_client_may_not_change_or_copy_is_not_moved(sit
         for name in ("MLmodel", "data/weights", "added") if right == "allows" else ("MLmodel",):
             await site.put(run, f"model/{name}", b"new")
     assert await site.version(version) == MODEL
+
+
+async def test_nested_versions_that_have_lost_all_files_move_apart(site):
+    run = await run_with_model(site, "uploaded")
+    outer, inner = [await site.register(run, source) for source in ("model", "model/data")]
+    await site.file("DELETE", await site.uri(run, "model"))
+    await retire(site, inner, "weights")
+    await site.put(run, "model/data/weights", b"new")
+    assert [await site.version(each) for each in (outer, inner)] == [{"data/weights": b"new"}, {"weights": b"new"}]
+
+
+async def test_an_upload_to_the_directory_that_a_version_has_left_is_refused(site):
+    run, version = await blocked_version(site, "mixed")
+    left = await site.download_uri(version)
+    await site.put(run, "model/MLmodel", b"patched")
+    before = contents(site.root)
+    with pytest.raises(Refused, match="download URI"):
+        await site.file("PUT", f"{left}/added", b"added")
+    assert contents(site.root) == before
+
+
+async def test_a_moved_version_loses_what_is_deleted_from_the_private_directory_of_its_run(site):
+    run, version = await blocked_version(site)
+    await site.put(run, "model/MLmodel", b"patched")
+    (file,) = site.root.glob("stores/*/*/*/artifacts/model/MLmodel")
+    await site.file("DELETE", f"/{file.relative_to(site.root)}")
+    assert await site.version(version) == await site.tree(run, "model") == {"data/weights": b"weights"}
+
+
+async def test_uploads_at_once_copy_a_version_once(site, monkeypatch):
+    run, version = await blocked_version(site)
+    files, moves, copies = dict.fromkeys("abcd", b"new"), [], []
+    move, copy_files = VersionMove.run, VersionMove._copy_files
+
+    async def copy_once_all_have_begun(*arguments):
+        copies.append(arguments)
+        await eventually(lambda: len(moves) >= len(files), "every upload's move")
+        return await copy_files(*arguments)
+
+    await retire(site, version, *files)
+    monkeypatch.setattr(VersionMove, "run", lambda *arguments: moves.append(arguments) or move(*arguments))
+    monkeypatch.setattr(VersionMove, "_copy_files", copy_once_all_have_begun)
+    await asyncio.gather(*(site.put(run, f"model/{name}", content) for name, content in files.items()))
+    assert (await site.version(version), len(copies)) == (MODEL | files, 1)
