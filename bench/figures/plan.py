@@ -153,8 +153,8 @@ PLAN: Final = (
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     Measurement(
         "everyday",
-        800,
-        f"{_MICRO}everyday --seed 1103 --scale 1.02 --mlflow PYTHON --json",
+        1100,
+        f"{_MICRO}everyday --seed 2741 --scale 1.03 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
     ),
