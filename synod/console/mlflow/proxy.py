@@ -81,6 +81,7 @@ class ArtifactProxy:
         paths = ProxyPaths(self._root, store, revision)
         if found := await paths.version_of(path):
             return await asyncio.to_thread((await self._version_tree(paths, found[0])).locate, found[1])
+        path = (await paths.resolve(path)).path
         owner = await paths.run_of(path)
         if owner is None or await self._is_plain(store, paths, owner, revision):
             located = path if await asyncio.to_thread(self._root.stat, path) else None
@@ -137,14 +138,16 @@ class ArtifactProxy:
         """Like `entries`, and raise `MlflowError` if the directory is a version's and lacks some of its files."""
         revision = await store.metadata.revision()
         entries = await self.entries(store, path, revision)
-        if found := await ProxyPaths(self._root, store, revision).version_of(path):
+        paths = ProxyPaths(self._root, store, revision)
+        if found := await paths.version_of(path):
             if not found[1]:
                 await run_verification(require_complete, self._root, found[0])
         elif pinned_copy(f"/{check_path(path)}"):
             stored, _ = await self._find_directory(store, check_path(path), revision)
             await check_pinned_listing(self._root, store.metadata.backend, stored, entries, revision)
         else:
-            await check_listing(self._root, store, check_path(path), revision, is_empty=not entries)
+            current = await paths.resolve(check_path(path))
+            await check_listing(self._root, store, current.path, revision, is_empty=not entries)
         return entries
 
     async def version_uri(self, store: MlflowStore, version: Artifact, revision: int) -> str:
@@ -163,6 +166,7 @@ class ArtifactProxy:
         paths = ProxyPaths(self._root, store, revision)
         if found := await paths.version_of(path):
             return await asyncio.to_thread((await self._version_tree(paths, found[0])).entries, found[1])
+        path = (await paths.resolve(path)).path
         is_deleted = await read_deleted(store.metadata, self._root.uri_of(path), revision)
         if (owner := await paths.run_of(path)) is None:
             await paths.scope.require(path)

@@ -13,6 +13,7 @@ import msgspec
 from replica.client import KeyValue
 from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
+from synod.console.mlflow.moved_paths import CurrentPath, resolve_path
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
 from synod.metadata.assets.file_tree import overlap
@@ -22,7 +23,7 @@ from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import MODEL_TYPE
 from synod.metadata.objects.file_registry import Registration
 from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
-from synod.metadata.storage.file_paths import FilePath, is_pinned, parse_path, to_location
+from synod.metadata.storage.file_paths import STORE_ID, FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
 from synod.metadata.uploads.manifests import find_references, read_registrations
@@ -33,6 +34,7 @@ VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
 _VERSION_PATH: Final = re.compile(rf"{re.escape(VERSION_DIRECTORY)}([0-9]{{1,18}})(?:/(.*))?", re.DOTALL)
 _RUN_PATH: Final = re.compile(r"(?P<directory>(?:.*?/)?(?P<run>[0-9a-f]{32})/artifacts)(?:/(?P<name>.*))?", re.DOTALL)
 _PRIVATE_PATH: Final = re.compile(r"stores/([^/]+)/([0-9]{1,18})/[0-9a-f]{32}/artifacts/(.+)", re.DOTALL)
+_MOVED_MODEL: Final = re.compile(rf"stores/({STORE_ID.pattern})/[0-9]+/models/m-[0-9a-f]{{32}}/artifacts")
 
 
 class RunPath(NamedTuple):
@@ -55,6 +57,17 @@ class ProxyPaths:
     def shared(self) -> SharedFiles:
         """The files that the store's original or its copies may need."""
         return SharedFiles(self._backend, to_location(self._root.uri))
+
+    async def resolve(self, path: str) -> CurrentPath:
+        """Return where a path in normal form leads, if the logged model or the version that had it has moved."""
+        return await resolve_path(self._root, self._backend, path, self._revision)
+
+    async def find_place(self, path: str) -> tuple[CurrentPath, bool]:
+        """Return the place that a client's path stands for, and whether that names a `VERSION_DIRECTORY`."""
+        if (found := await self.version_of(path)) is None:
+            return await self.resolve(check_path(path)), False
+        current = await self.resolve(stored := await self.version_path(*found))
+        return current if current.path == stored else CurrentPath(stored), True  # it may have stayed behind
 
     async def run_of(self, path: str) -> RunPath | None:
         """Return the run whose artifact URI holds a path."""
@@ -199,6 +212,8 @@ class ProxyPaths:
         if (inheritance := self._backend.claimant.inheritance) is None or file.kind != "mlflow":
             return False
         owner = await txn.peek(registration_keys(self._backend, file)[0])
+        if owner is None and (moved := _MOVED_MODEL.fullmatch(file.directory)):
+            return moved[1] != await self._backend.files.identity.read()
         return owner is not None and owner.create_revision <= inheritance.revision
 
     async def _explain_versions(self, txn: TransactionBuilder, file: FilePath) -> str:
@@ -208,7 +223,10 @@ class ProxyPaths:
             return ""
         versions = await self._backend.assets.artifacts(ids, txn.revision)
         for uri, time_ms in {version.uri: version.create_time_ms for version in reversed(versions)}.items():
-            if (top := self._root.path_of(uri)) and (obstacle := await self.shared.explain(top, time_ms)):
+            if not (top := self._root.path_of(uri)):
+                continue
+            is_moved = _MOVED_MODEL.fullmatch(file.directory)  # then the version is older than its files
+            if obstacle := await (self.find_sharer(txn, top) if is_moved else self.shared.explain(top, time_ms)):
                 return obstacle
         return ""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
 from contextlib import suppress
 from functools import partial
 from posixpath import dirname
@@ -16,8 +16,10 @@ from replica.client.errors import Overloaded, SynodError
 from synod.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.artifacts.tree import RunTrees
+from synod.console.mlflow.blocked_paths import PathBlocked, move_owner
 from synod.console.mlflow.file_writes import HashedFile, copy_file, create_file, write_file
 from synod.console.mlflow.hashing import DigestTasks
+from synod.console.mlflow.moved_paths import CurrentPath
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
 from synod.console.mlflow.source_versions import SourceVersions, VersionPath
 from synod.console.mlflow.version_copies import VersionMove
@@ -49,10 +51,6 @@ RECENT_RUNS_MAX: Final = 16
 
 UPDATE_ATTEMPTS: Final = 8
 """After that many, an upload whose versions keep changing is told to try again."""
-
-
-class _PathBlocked(WrongState):
-    """The path is retired, or another store may need it."""
 
 
 class _LastUpload(NamedTuple):
@@ -106,8 +104,7 @@ class ArtifactUploads:
         """Delete a file or a directory. Files that a training has logged are left to garbage collection."""
         backend, revision = store.metadata.backend, await require_write_access(store.metadata)
         paths = ProxyPaths(self._root, store, revision)
-        found = await paths.version_of(path)
-        path = await paths.version_path(*found) if found else check_path(path)
+        addressed, ((path, model), _) = path, await paths.find_place(path)
         reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         if (owner := await paths.run_of(path)) is not None:
             versions = await SourceVersions(self._root, backend, reading, paths.scope).read(owner.run)
@@ -130,6 +127,8 @@ class ArtifactUploads:
         for group in held:
             await follow_deletion(backend, group)
         await self._remove(store, stored, groups, revision)
+        if model is not None and await _has_moved(self._root, store, path):
+            await self.delete(store, addressed)
 
     async def _remove(self, store: MlflowStore, stored: list[str], groups: list[FilePath], revision: int) -> None:
         """Remove paths of the root, without harm to the uploads that overlap the deletion or follow it."""
@@ -216,13 +215,32 @@ class Upload:
         """Where in the root the file goes."""
         self._name = ""
         """As `UploadTarget.name`."""
+        self._place, self._chosen_at = CurrentPath(""), 0
+        """What the client's path stood for at the last attempt, and the revision of that."""
+        self._moved_to = ""
+        """The directory that this upload has created. No other store has it, whatever the time of a claim says."""
         self._bypassed: FilePath | None = None
         """Its path in the run's directory, if it goes elsewhere."""
 
     async def check(self) -> str:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
-        await self._lock.check()
+        await self._unblock(self._lock.check)
         return self._stored
+
+    async def _unblock(self, attempt: Callable[[], Awaitable[object]]) -> None:
+        """Make an attempt on the lock. If the path must not be written, move its owner and repeat it."""
+        for _ in range(UPDATE_ATTEMPTS):
+            try:
+                await attempt()
+            except PathBlocked:
+                if self._is_copy:
+                    raise
+                if (moved := await move_owner(self._root, self._store, self._place, self._chosen_at)) is None:
+                    raise
+                self._moved_to = moved
+            else:
+                return
+        raise Overloaded(f"the files beside {self._path!r} keep changing, and it was not stored")
 
     async def store(self, content: bytearray) -> None:
         """Write and record a file that is in memory."""
@@ -254,7 +272,7 @@ class Upload:
 
     async def replace(self, write: Callable[[str], Content | None], wait_s: float | None = DIGEST_WAIT_S) -> None:
         """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads."""
-        await self._lock.acquire()
+        await self._unblock(self._lock.acquire)
         # A lock that a cancelled request left behind would delay the client's next attempt.
         await asyncio.shield(self._replace(write, wait_s))
 
@@ -284,6 +302,8 @@ class Upload:
             await self._update_versions()
         elif self._lock.has_lost_holder and not self._is_copy:
             raise Overloaded(f"a version has left {self._stored!r} during the upload, and has not got it")
+        elif self._place.model is not None and await _has_moved(self._root, self._store, self._stored):
+            raise Overloaded(f"a logged model has left {self._stored!r} during the upload, and has not got it")
 
     async def _record_digest(self) -> None:
         with suppress(NoData):
@@ -308,8 +328,10 @@ class Upload:
     async def _choose(self, txn: TransactionBuilder, *, is_new: bool = False) -> UploadTarget:
         await self._prefetch_run(txn)
         paths = ProxyPaths(self._root, self._store, txn.revision)
-        found = await paths.version_of(self._path)
-        stored = await paths.version_path(*found) if found else check_path(self._path)
+        self._place, found = (CurrentPath(self._path), False) if self._is_copy else await paths.find_place(self._path)
+        (stored, model), self._chosen_at = self._place, txn.revision
+        if model is not None:
+            txn.require_unchanged(self._backend.keys.object(model.id), model.revision)
         owner = await paths.run_of(stored)
         run, name = (owner.run, owner.name) if owner else await paths.private_run_of(stored)
         self._name, self._bypassed = "" if found or self._is_copy else name, None
@@ -322,8 +344,9 @@ class Upload:
             if stored != addressed and owner.directory.is_exclusive:  # no version lies in any other directory
                 self._bypassed = parse_path(self._root.uri_of(addressed))
         await paths.scope.require(stored, write=True)
-        if not (owner and name) and (obstacle := await paths.find_obstacle(txn, stored)):
-            raise _PathBlocked(f"{stored!r} was not stored: {obstacle}")
+        is_writable = (owner and name) or (self._moved_to and is_within(stored, self._moved_to))
+        if not is_writable and (obstacle := await paths.find_obstacle(txn, stored)):
+            raise PathBlocked(f"{stored!r} was not stored: {obstacle}")
         if self._follows_sibling and self._root.is_local:  # the kernel has the directory cached, so this does not block
             self._root.check_new_file(stored)
         else:
@@ -332,7 +355,8 @@ class Upload:
         # A version that was registered after the file had been allowed has made its own copies, and may be protected.
         needs_copies = name and uri != self._lock.created
         self._stored, copies = stored, await self._find_copies(versions, [stored]) if needs_copies else {}
-        return UploadTarget(uri, run, name, tuple(place.version for places in copies.values() for place in places))
+        others = tuple(place.version for places in copies.values() for place in places)
+        return UploadTarget(uri, run, name, others, is_owned=model is not None)
 
     async def _find_copies(self, versions: SourceVersions, written: Collection[str]) -> dict[str, list[VersionPath]]:
         """Return the versions that still need a copy of the file, by its path."""
@@ -356,12 +380,17 @@ class Upload:
                     upload = Upload(self._root, self._store, self._digests, path, is_copy=True)
                     await upload.replace(partial(copy_file, self._root, self._stored))
                     written.add(path)
-                except _PathBlocked:
+                except PathBlocked:
                     if moved := await VersionMove(self._root, self._store, run, places).run(self._stored):
                         written.add(moved)
         raise Overloaded(
             f"the versions that were registered from {self._name!r} keep changing, and not all have got it"
         )
+
+
+async def _has_moved(root: ArtifactRoot, store: MlflowStore, path: str) -> bool:
+    """Return True if the logged model that had a path has left it before this connection's last transaction."""
+    return (await ProxyPaths(root, store, store.metadata.backend.db.newest_revision).resolve(path)).path != path
 
 
 async def _protects_files(backend: Backend, revision: int) -> bool:

@@ -15,6 +15,7 @@ from replica.client.errors import SynodError
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.file_writes import copy_file
+from synod.console.mlflow.moved_paths import write_forwarding
 from synod.console.mlflow.source_versions import VersionPath
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.files import File
@@ -62,33 +63,36 @@ class VersionMove:
         self._first, *others = places
         self._others = [each for each in others if each.version.custom[MANIFEST] == places[0].version.custom[MANIFEST]]
 
-    async def run(self, upload: str) -> str | None:
-        """Return the versions' place for the file at ``upload`` afterwards, or None if the first one has changed."""
+    async def run(self, upload: str = "") -> str | None:
+        """Return the versions' place for the file at ``upload`` afterwards, or None if the first one has changed.
+
+        Without an upload, the versions move with the files that they have.
+        """
         db, first = self._backend.db, self._first
         if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(first.top):
             return first.path  # they lie among another store's files, which this one's readers must not get
         directory = VersionDirectory(self._root, await self._backend.files.identity.ensure(), self._run)
         name = first.inner or basename(first.top)
-        uri, is_moved = directory.uri("" if first.inner else name), False
+        uri, is_moved = directory.uri("" if first.version.uri.endswith("/") else name), False
         try:
             files = await self._copy_files(directory, name, upload)
             is_moved = await db.transact(CHANGE_ACTION, partial(self._move_first, uri, files), reading=True)
         finally:
             if not is_moved:
-                await self._discard(_parse(uri))
+                await self._discard(parse_group(uri))
         for place in self._others if is_moved else ():
             await db.transact(CHANGE_ACTION, partial(self._follow_first, uri, place), reading=True)
         return join(directory.path, name) if is_moved else None
 
     async def _copy_files(self, directory: VersionDirectory, name: str, upload: str) -> list[File]:
         version, top = self._first.version, self._first.top
-        entries = await asyncio.to_thread(read_files, version, _parse(self._root.uri_of(top)))
+        entries = await asyncio.to_thread(read_files, version, parse_group(self._root.uri_of(top)))
         replaced = next((file for file in entries if file.name == name), to_entry(name, None))
         kept = [file for file in entries if file is not replaced] if self._first.inner else []
 
         def copy_entry(file: File) -> File:
             """An entry keeps its digest, so a file that was damaged or missing is still reported."""
-            origin = join(top, file.name)
+            origin = join(top, file.name) if version.uri.endswith("/") else top
             try:
                 copied = directory.copy(origin, file)
             except NoData:
@@ -97,14 +101,17 @@ class VersionMove:
                 return file
             return file if file.digest else copied
 
+        if not upload:
+            return await map_in_threads(copy_entry, entries)
         return [*await map_in_threads(copy_entry, kept), await asyncio.to_thread(directory.copy, upload, replaced)]
 
     async def _move_first(self, uri: str, files: Sequence[File], txn: TransactionBuilder) -> bool:
         if (version := await self._read_unchanged(txn, self._first)) is None:
             return False
         await self._backend.files.require_available(txn, uri)
-        digest, manifest = await write_manifest(self._backend, txn, uri, _parse(uri), files)
+        digest, manifest = await write_manifest(self._backend, txn, uri, parse_group(uri), files)
         await self._backend.files.register(txn, uri, {MANIFEST: manifest})
+        write_forwarding(self._backend, txn, version.uri, version.id)
         await self._switch(txn, self._first, replace(version, uri=uri, digest=digest, custom={MANIFEST: manifest}))
         return True
 
@@ -118,16 +125,17 @@ class VersionMove:
         version = await self._backend.assets.read_artifact(txn, place.version.id)
         if version.revision != place.version.revision:
             return None
-        await require_mutable(self._backend, txn, _parse(version.uri), [], [version])
+        await require_mutable(self._backend, txn, parse_group(version.uri), [], [version])
         return version
 
     async def _switch(self, txn: TransactionBuilder, place: VersionPath, moved: Artifact) -> None:
         """Give a version the URI, the digest and the manifest of ``moved``."""
-        writer, before = self._backend.writer, place.version
-        details = before.custom[DETAILS_PROPERTY] | {"storage_location": self._store.locations.to_mlflow(moved.uri)}
-        custom = before.custom | {MANIFEST: moved.custom[MANIFEST], DETAILS_PROPERTY: details}
-        await writer.replace(txn, before, replace(before, uri=moved.uri, digest=moved.digest, custom=custom))
-        await writer.link(txn, "output", self._run, before.id, place.role)
+        before, custom = place.version, place.version.custom | {MANIFEST: moved.custom[MANIFEST]}
+        await switch_version(
+            self._store, txn, before, replace(before, uri=moved.uri, digest=moved.digest, custom=custom)
+        )
+        if place.role:
+            await self._backend.writer.link(txn, "output", self._run, before.id, place.role)
 
     async def _discard(self, group: FilePath) -> None:
         """Remove the new directory, unless a transaction whose response was lost has given it to the version."""
@@ -136,7 +144,16 @@ class VersionMove:
                 await asyncio.to_thread(self._root.delete, group.directory)
 
 
-def _parse(uri: str) -> FilePath:
+async def switch_version(store: MlflowStore, txn: TransactionBuilder, before: Artifact, after: Artifact) -> None:
+    """Write a version that has a new URI, from which MLflow's clients then download it."""
+    if (details := after.custom.get(DETAILS_PROPERTY)) is not None:
+        details = details | {"storage_location": store.locations.to_mlflow(after.uri)}
+        after = replace(after, custom=after.custom | {DETAILS_PROPERTY: details})
+    await store.metadata.backend.writer.replace(txn, before, after)
+
+
+def parse_group(uri: str) -> FilePath:
+    """Like `parse_path`, for a URI that is known to point into a file group."""
     path = parse_path(uri)
     assert path is not None
     return path

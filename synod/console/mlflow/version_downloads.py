@@ -50,7 +50,11 @@ async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequ
 async def own_directory(trees: RunTrees, store: MlflowStore, version: Artifact, revision: int) -> str | None:
     """Return the URI of a version's `VERSION_DIRECTORY` if the proxy serves something else at its path."""
     path, own = trees.root.path_of(version.uri), f"{PROXY}{VERSION_DIRECTORY}{version.id}"
-    if path is None or (group := parse_path(f"/{path}")) is None or group.kind != "mlflow":
+    if path is None or (group := parse_path(f"/{path}")) is None:
+        return None
+    if (await ProxyPaths(trees.root, store, revision).resolve(path)).path != path:
+        return own
+    if group.kind != "mlflow":
         return None
     if lists_files(version) and not version.uri.endswith("/"):
         return own  # the client would list the file as an empty directory

@@ -16,16 +16,19 @@ from typing import Final
 
 import msgspec
 
+from replica.client.errors import Overloaded
 from synod.console.artifacts.root import check_path, join
 from synod.console.artifacts.tree import Mount, RunTrees, list_sizes
 from synod.console.mlflow.hashing import DigestTasks
+from synod.console.mlflow.model_moves import LoggedModelMove
 from synod.console.mlflow.registry import CreateVersion
 from synod.console.mlflow.run_paths import ProxyPaths, RunPath
-from synod.console.mlflow.uploads import DIGEST_WAIT_S
+from synod.console.mlflow.uploads import DIGEST_WAIT_S, UPDATE_ATTEMPTS
 from synod.console.mlflow.version_copies import VersionDirectory
 from synod.datasets.content.manifest import MANIFEST
 from synod.filestore.errors import UnsafeName
 from synod.filestore.files import File
+from synod.metadata import Artifact
 from synod.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
 from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads
@@ -57,14 +60,27 @@ class _CopyNeeded(Exception):
         self.run, self.role, self.files = run, role, files
 
 
+class _MoveNeeded(Exception):
+    """The source lies in a logged model whose directory another store may write to."""
+
+    def __init__(self, model: Artifact) -> None:
+        super().__init__()
+        self.model = model
+
+
 async def create_version(trees: RunTrees, digests: DigestTasks, store: MlflowStore, request: CreateVersion) -> object:
     """Handle ``model-versions/create``."""
     finder, versions, fields = _SourceFiles(trees, store), store.registry.versions, msgspec.structs.asdict(request)
-    try:
-        created = await versions.create(**fields, find_files=finder.find)
-    except _CopyNeeded as needed:
-        await finder.copy(needed)  # between two transactions, so that other registrations do not wait for it
-        created = await versions.create(**fields, find_files=finder.find)
+    for _ in range(UPDATE_ATTEMPTS):
+        try:
+            created = await versions.create(**fields, find_files=finder.find)
+            break
+        except _CopyNeeded as needed:
+            await finder.copy(needed)  # between two transactions, so that other registrations do not wait for it
+        except _MoveNeeded as needed:
+            await LoggedModelMove(trees.root, store, needed.model).run()
+    else:
+        raise Overloaded("the files of the logged model keep changing, and no version was created")
     if finder.has_pending_files or not finder.attempts:  # a copy of a version may inherit pending files
         backend = store.metadata.backend
         _, version = await store.registry.reader.find_version(created.name, created.version, backend.db.newest_revision)
@@ -86,7 +102,7 @@ class _SourceFiles:
         self.has_pending_files = False
 
     async def find(self, txn: TransactionBuilder, source: Source) -> VersionFiles:
-        """Return the files at a source. Raises `_CopyNeeded` and `MlflowError`."""
+        """Return the files at a source. Raises `_CopyNeeded`, `_MoveNeeded` and `MlflowError`."""
         self.attempts, self._registrations, self.has_pending_files = self.attempts + 1, {}, False
         if self._copied is not None:
             return await self._with_manifest(txn, *self._copied)
@@ -99,9 +115,12 @@ class _SourceFiles:
         paths = ProxyPaths(self._root, self._store, txn.revision)
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
             await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
+        addressed, (path, model) = path, await paths.resolve(path)
         owner = await paths.run_of(path)
         if owner is None and not await paths.scope.allows_sharing(path, txn.revision):
             return VersionFiles(source.files)
+        if model is not None:
+            await self._require_own_model(txn, paths, model)
         tree = owner and await self._trees.read(self._backend, owner.run, owner.directory, txn.revision)
         mounts = tree.logged_at(owner.name) if owner and tree else []
         name, role = (owner.name, SOURCE_ROLE + owner.name) if owner else ("", "model")
@@ -115,7 +134,7 @@ class _SourceFiles:
         if uri is None or (files and await paths.find_other_writer(txn, parse_path(uri))):
             raise _CopyNeeded(owner.run if owner else 0, role, files)
         self.has_pending_files = self.attempts > CONDITIONAL_ATTEMPTS or not all(f.digest for _, f in files.values())
-        if self._root.path_of(uri) == path:
+        if self._root.path_of(uri) == path == addressed:
             is_patched_in_place = owner is None or await paths.stored_path(owner, join(path, "new")) == join(
                 path, "new"
             )
@@ -123,6 +142,12 @@ class _SourceFiles:
         else:
             found = VersionFiles(uri, storage_location=self._store.locations.to_mlflow(uri), role=role)
         return await self._with_manifest(txn, found, [file for _, file in files.values()])
+
+    async def _require_own_model(self, txn: TransactionBuilder, paths: ProxyPaths, model: Artifact) -> None:
+        """Require that a logged model stays in a directory of this store, where its version gets its later uploads."""
+        if await paths.find_other_writer(txn, parse_path(model.uri)):
+            raise _MoveNeeded(model)
+        txn.require_unchanged(self._backend.keys.object(model.id), model.revision)
 
     async def _with_manifest(self, txn: TransactionBuilder, found: VersionFiles, files: Sequence[File]) -> VersionFiles:
         group = parse_path(found.uri)

@@ -68,6 +68,8 @@ class UploadTarget(NamedTuple):
     """The name under which it becomes that run's latest file; empty if it only replaces bytes."""
     copies: tuple[Artifact, ...] = ()
     """The versions that were registered from this path, and keep their files elsewhere."""
+    is_owned: bool = False
+    """Whether the directory is a logged model's. One that a model has moved to does not have its id as its name."""
 
 
 class _Locked(Exception):
@@ -101,7 +103,8 @@ class FileLock:
         """
         self.has_lost_holder = False
         """Whether an artifact has left the file's path while it was locked, and so has not got the new file."""
-        self._holder_ids: set[int] = set()
+        self._holder_ids: dict[str, set[int]] = {}
+        """By the URIs that its attempts have chosen."""
         self._path: FilePath | None = None
         """None if the store has no record of the file, and so needs no lock."""
 
@@ -162,11 +165,11 @@ class FileLock:
             return target, None, None
         record = await read_upload(backend, txn, target.run, target.uri)
         ids = await find_references(backend, txn, path)
-        self._holder_ids.update(ids)
+        self._holder_ids.setdefault(target.uri, set()).update(ids)
         holders = [] if target.uri == self.created else await require_mutable(backend, txn, path, ids, target.copies)
         if txn.stale and any(map(has_external_manifest, holders)) and await txn.peek(backend.keys.retirement(path)):
             raise AttemptOutdated  # only its commit would notice, after it has stored a manifest that has no record
-        is_known = bool(target.run or record or holders)
+        is_known = bool(target.run or target.is_owned or record or holders)
         if (registration := await register_upload(backend, txn, target.uri, is_known=is_known)) is None:
             return target, None, None
         if registration.lock and registration.writer != self._id and _state(registration) != abandoned:
@@ -242,7 +245,7 @@ class FileLock:
             await self._record("record digests", self._path, content, is_stored=False)
 
     async def _record(self, action: str, path: FilePath, content: Content | None, *, is_stored: bool) -> bool:
-        backend, (uri, run, name, _) = self._backend, self.target
+        backend, (uri, run, name, *_) = self._backend, self.target
         key, digest = backend.keys.registration(path), content.digest if content else ""
 
         async def build(done: set[int], txn: TransactionBuilder) -> set[int] | None:
@@ -254,7 +257,7 @@ class FileLock:
             if name:
                 await prefetch_edges(backend, txn, run, path)
             ids = await find_references(backend, txn, path)
-            self.has_lost_holder = not self._holder_ids.issubset(ids)
+            self.has_lost_holder = not self._holder_ids[uri].issubset(ids)
             holders, recorded = await read_batch(backend, txn, path, ids, done)
             for holder in holders:
                 await follow_upload(backend, txn, holder, path, content, is_stored=is_stored)

@@ -97,7 +97,7 @@ class NewFileUpload:
         if self._has_begun:
             raise _LockNeeded
         self._has_begun, backend = True, self._backend
-        uri, run, name, copies = await self._choose(txn)
+        uri, run, name, copies, _ = await self._choose(txn)
         if (path := parse_path(uri)) is None or not name or copies:
             raise _LockNeeded
         key, condemnation = backend.keys.registration(path), backend.keys.condemnation(path.group)

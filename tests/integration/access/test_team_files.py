@@ -7,10 +7,12 @@ from replica.client import connect_async
 from synod.console.auth.rights import request_rights
 from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow.api import MlflowStore
+from synod.metadata.storage.file_paths import parse_path
 from tests.integration.access.support import add_user, authorization, console_client
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes
 from tests.support.space import contents
+from tests.unit.console.artifacts.file_layer_support import LoggedModel
 from tests.unit.metadata.mlflow.importer.mlflow_sources import CHILD, MODEL, MORE, bring, database
 
 pytestmark = pytest.mark.heavy
@@ -98,6 +100,15 @@ async def test_a_version_outside_the_teams_directories_gets_all_of_a_clients_upl
     for name, content in later.items():
         await team.put(run, f"model/{name}", content)
     assert await team.native(version) == await team.native(run, "model") == files | later
+
+
+async def test_a_teams_logged_model_moves_within_its_own_directories(team):
+    model = await LoggedModel.create(team, files := {"MLmodel": b"first", "weights": b"first"})
+    version = await model.register(team)
+    await team.md.backend.files.retire(parse_path((await model.artifact(team)).uri), ["MLmodel"])
+    await model.put(team, "MLmodel", b"patched")
+    downloaded = await team.proxied(await team.download_uri(version))
+    assert await model.files(team) == await team.native(version) == downloaded == files | {"MLmodel": b"patched"}
 
 
 async def test_a_reader_cannot_make_the_console_copy_files(team):

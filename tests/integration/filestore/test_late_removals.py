@@ -24,6 +24,7 @@ from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.transfer.backup.api import backup, restore
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import eventually
+from tests.unit.console.artifacts.file_layer_support import MODEL, LoggedModel
 
 pytestmark = [
     pytest.mark.timeout(600),
@@ -172,18 +173,33 @@ async def test_the_reads_of_an_upload_grow_with_the_logarithm_of_the_earlier_del
 
 
 @pytest.mark.parametrize("is_resent", [False, True], ids=["first attempt", "resent"])
-async def test_a_model_takes_a_deleted_file_again_only_if_no_request_can_remove_it(site, storage, is_resent):
+async def test_a_model_takes_a_deleted_file_again_where_no_request_can_remove_it(site, is_resent):
     info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
     url = f"{_to_url(info['artifact_uri'])}/MLmodel"
     (await site.http.put(url, content=b"first")).raise_for_status()
-    if is_resent:
-        resend_deletions(site)
+    requests = resend_deletions(site) if is_resent else []
     (await site.http.delete(url)).raise_for_status()
-    response = await site.http.put(url, content=b"second")
-    if is_resent or not storage.url.startswith("s3:"):
-        assert "Use another name" in response.text
-    else:
-        assert (await site.http.get(url)).content == b"second"
+    (await site.http.put(url, content=b"second")).raise_for_status()
+    for request in list(requests):
+        site.server.service.respond(request)
+    assert (await site.http.get(url)).content == b"second"
+
+
+async def test_a_presigned_upload_moves_a_model_before_its_transfer(site, storage, tmp_path):
+    if not storage.url.startswith("s3:"):
+        pytest.skip("presigned URLs need S3")
+    files = FileSite(site.http, site.md, storage.url, tmp_path)
+    model = await LoggedModel.create(files, MODEL)
+    await site.md.backend.files.retire(parse_path((await model.artifact(files)).uri), ["MLmodel"])
+    api, directory = PROXY.removesuffix("/artifacts"), model.uri.removeprefix("mlflow-artifacts:/")
+    begun = (await files.request("POST", f"{api}/mpu/create/{directory}", json={"path": "MLmodel"})).json()
+    async with httpx.AsyncClient() as direct:
+        etag = (await direct.put(begun["credentials"][0]["url"], content=b"patched")).headers["etag"]
+        parts = {"path": "MLmodel", "upload_id": begun["upload_id"], "parts": [{"part_number": 1, "etag": etag}]}
+        await files.request("POST", f"{api}/mpu/complete/{directory}", json=parts)
+        url = (await files.request("GET", f"{api}/presigned/{directory}/MLmodel")).json()["url"]
+        assert (await direct.get(url)).content == b"patched"
+    assert await files.proxied(model.uri) == MODEL | {"MLmodel": b"patched"}
 
 
 async def test_a_frozen_version_in_a_later_directory_refuses_a_deletion(site, monkeypatch, tmp_path):

@@ -1,7 +1,6 @@
 """A version whose own path must not be written moves to a new directory, and still follows its source."""
 
 import asyncio
-import threading
 
 import pytest
 
@@ -15,7 +14,7 @@ from synod.metadata.uploads import manifests
 from tests.support.file_site import Refused
 from tests.support.nodes import eventually
 from tests.support.space import contents
-from tests.unit.console.artifacts.file_layer_support import MODEL, run_with_model, site
+from tests.unit.console.artifacts.file_layer_support import MODEL, pause_commit, run_with_model, site
 
 __all__ = ["site"]
 
@@ -35,20 +34,6 @@ async def blocked_version(site, kind="uploaded"):
     run = await run_with_model(site, kind)
     await retire(site, version := await site.register(run, "model"), "MLmodel")
     return run, version
-
-
-def pause_commit(monkeypatch, is_chosen):
-    """Hold back the first commit of a file whose path is chosen. Return the held files, and the event that ends it."""
-    paused, resumed, commit = [], threading.Event(), PendingFile.commit
-
-    def pause(file):
-        if not paused and is_chosen(file._upload._path):
-            paused.append(file)
-            assert resumed.wait(60)
-        return commit(file)
-
-    monkeypatch.setattr(PendingFile, "commit", pause)
-    return paused, resumed
 
 
 @pytest.mark.parametrize("is_large", [False, True], ids=["inline manifest", "external manifest"])
@@ -221,3 +206,46 @@ async def test_a_version_that_the_client_may_not_change_or_copy_is_not_moved(sit
         for name in ("MLmodel", "data/weights", "added") if right == "allows" else ("MLmodel",):
             await site.put(run, f"model/{name}", b"new")
     assert await site.version(version) == MODEL
+
+
+@pytest.mark.parametrize("kind", ["logged", "mixed"])
+async def test_the_old_uri_of_a_moved_version_leads_to_its_files(site, kind):
+    run, version = await blocked_version(site, kind)
+    uri = await site.download_uri(version)
+    await site.put(run, "model/MLmodel", b"patched")
+    await site.md.gc(grace_s=0)
+    await site.file("PUT", f"{uri}/added", b"added")
+    await site.file("DELETE", f"{uri}/data")
+    assert await site.version(version) == await site.proxied(uri) == {"MLmodel": b"patched", "added": b"added"}
+
+
+@pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
+async def test_an_upload_to_a_blocked_download_uri_moves_the_version(site, kind):
+    run, version = await blocked_version(site, kind)
+    copy = await site.register(run, "", "models:/net/1")
+    own = f"/.synod-version-{(await site.md.resolve(version)).id}"
+    uri = own if kind == "uploaded" else await site.download_uri(version)
+    for content in (b"first move", b"patched"):
+        await site.file("PUT", f"{uri}/MLmodel", content)
+        await retire(site, version, "MLmodel")
+    await site.put(run, "model/added", b"added")
+    assert await site.version(version) == await site.version(copy) == PATCHED | {"added": b"added"}
+
+
+@pytest.mark.parametrize("kind", ["native model", "one file"])
+async def test_a_version_that_a_training_has_logged_as_one_file_moves_for_a_direct_upload(site, tmp_path, kind):
+    (file := tmp_path / "net.pt").write_bytes(b"weights")
+    async with site.md.execution("synod.run") as training:
+        await (training.log_model(file, "net") if kind == "native model" else training.log_artifact(file, "net.pt"))
+    version = "net@1" if kind == "native model" else await site.register(training.id, "net.pt")
+    uri = await site.download_uri(version)
+    await retire(site, version, "")
+    await site.file("PUT", f"{uri}/net.pt", b"second")
+    assert await site.version(version) == b"second"
+    assert await site.proxied(uri) == {"net.pt": b"second"}
+
+
+async def test_a_version_that_is_registered_at_the_old_place_of_another_keeps_its_own_files(site):
+    run, version = await blocked_version(site, "logged")
+    await site.file("PUT", f"{await site.download_uri(version)}/MLmodel", b"patched")
+    assert await site.version(await site.register(run, "model")) == MODEL

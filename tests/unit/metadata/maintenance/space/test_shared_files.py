@@ -1,5 +1,6 @@
 """A store and its copies leave each other's files alone."""
 
+import itertools
 import os
 import shutil
 import tempfile
@@ -23,7 +24,7 @@ from tests.support.mlflow_routes import FILES, api_client
 from tests.support.nodes import eventually
 from tests.support.space import contents, fetch, log_model, train
 from tests.support.traces import TraceClient, span, trace_id
-from tests.unit.console.artifacts.file_layer_support import MODEL, run_with_model
+from tests.unit.console.artifacts.file_layer_support import MODEL, LoggedModel, run_with_model
 
 pytestmark = pytest.mark.heavy
 
@@ -230,11 +231,11 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
     await stores.copy("original", "copy")
     async with stores.serve(writer) as http:
         advice = "--drop-claim" if writer == "original" else "--adopt"
-        refused = [await http.put(urls[1], content=b"new"), *[await http.delete(url) for url in urls]]
-        assert [advice in response.text for response in refused] == [True] * 3
-        for content in (b"new", b"newer"):
-            (await http.put(urls[0], content=content)).raise_for_status()
-            assert (await http.get(urls[0])).content == content
+        refused = [await http.delete(url) for url in urls]
+        assert [advice in response.text for response in refused] == [True] * 2
+        for url, content in itertools.product(urls, (b"new", b"newer")):
+            (await http.put(url, content=content)).raise_for_status()
+            assert (await http.get(url)).content == content
         (await http.put(f"{urls[0]}-2", content=b"own")).raise_for_status()
         (await http.delete(f"{urls[0]}-2")).raise_for_status()
     async with stores.serve(reader) as http:
@@ -243,15 +244,19 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
 
 @pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
 @pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
-async def test_a_shared_version_gets_an_upload_only_in_the_store_that_receives_it(stores, writer, reader, kind, caplog):
+@pytest.mark.parametrize("is_direct", [False, True], ids=["through the run", "direct"])
+async def test_a_shared_version_gets_an_upload_only_in_the_store_that_receives_it(
+    stores, writer, reader, kind, *, is_direct, caplog
+):
     async with stores.site("original") as site:
         run = await run_with_model(site, kind)
         version = await site.register(run, "model")
     await stores.copy("original", "copy")
     later = {"added": b"added", "MLmodel": b"replaced", "added after the move": b"added"}
     async with stores.site(writer) as site:
-        with pytest.raises(Refused, match="may need it"):
+        if is_direct:
             await site.file("PUT", f"/.synod-version-{(await site.md.resolve(version)).id}/MLmodel", b"direct")
+            assert await site.version(version) == MODEL | {"MLmodel": b"direct"}
         for name, content in later.items():
             await site.put(run, f"model/{name}", content)
         assert await site.tree(run, "model") == await site.version(version) == MODEL | later
@@ -282,19 +287,61 @@ async def test_both_stores_upload_a_new_name_to_an_inherited_run(stores, order):
         assert set(await site.tree(run)) == {"new", "only in original", *(f"model/{name}" for name in MODEL)}
 
 
-async def test_a_copy_adds_no_file_to_an_inherited_logged_model_until_it_adopts_the_original(stores):
+@pytest.mark.parametrize("files", [{}, MODEL], ids=["empty", "registered"])
+@pytest.mark.parametrize("order", [("original", "copy"), ("copy", "original")])
+async def test_each_store_keeps_its_own_uploads_to_a_shared_logged_model(stores, order, files):
     async with stores.site("original") as site:
-        uri = (await site.call("POST", "logged-models", experiment_id="0"))["model"]["info"]["artifact_uri"]
-        await site.file("PUT", f"{uri}/first", b"first")
-        original = (await site.md.usage()).store
+        model = await LoggedModel.create(site, files)
+        versions = [await model.register(site)] if files else []
     await stores.copy("original", "copy")
+    for name in order:
+        async with stores.site(name) as site:
+            for file in ("MLmodel", "new"):
+                await model.put(site, file, name.encode())
+            await site.md.gc(grace_s=0, unregistered=True)
+    for name in order:
+        async with stores.site(name) as site:
+            expected = files | dict.fromkeys(("MLmodel", "new"), name.encode())
+            assert await model.files(site) == expected
+            for version in (*versions, await model.register(site)):
+                assert await site.version(version) == expected
+            assert not (await site.md.check_files()).faults
+
+
+async def test_an_upload_moves_a_logged_model_once_if_a_fast_clock_makes_a_claim_cover_new_files(stores, monkeypatch):
     async with stores.site("original") as site:
-        await site.file("PUT", f"{uri}/new", b"original")
+        model = await LoggedModel.create(site, MODEL)
+    await stores.copy("original", "copy")
+    monkeypatch.setattr("synod.metadata.storage.claims.Claim.covers", lambda *_: True)
+    async with stores.site("original") as site:
+        await model.put(site, "MLmodel", b"patched")
+        assert await model.files(site) == MODEL | {"MLmodel": b"patched"}
+        assert len(list(site.root.glob("stores/*/*/models/m-*"))) == 1
+
+
+async def test_a_copys_version_of_an_inherited_logged_model_gets_its_later_uploads(stores):
+    async with stores.site("original") as site:
+        model = await LoggedModel.create(site, MODEL)
+    await stores.copy("original", "copy")
     async with stores.site("copy") as site:
-        with pytest.raises(Refused, match="--adopt"):
-            await site.file("PUT", f"{uri}/new", b"copy")
-        await site.md.gc(adopt=original)
-        await site.file("PUT", f"{uri}/new", b"copy")
+        version = await model.register(site)
+        await model.put(site, "added", b"added")
+        assert await site.version(version) == MODEL | {"added": b"added"}
+
+
+@pytest.mark.parametrize(("writer", "reader", "name"), [("copy", "third", "MLmodel"), ("third", "copy", "added")])
+async def test_a_moved_logged_model_moves_again_for_a_later_copy(stores, writer, reader, name):
+    async with stores.site("original") as site:
+        model = await LoggedModel.create(site, {})
+    await stores.copy("original", "copy")
+    async with stores.site("copy") as site:
+        await model.put(site, "MLmodel", b"shared")
+    await stores.copy("copy", "third")
+    async with stores.site(writer) as site:
+        await model.put(site, name, b"own")
+        assert await model.files(site) == {"MLmodel": b"shared"} | {name: b"own"}
+    async with stores.site(reader) as site:
+        assert await model.files(site) == {"MLmodel": b"shared"}
 
 
 async def test_span_files_stay_when_the_original_merges_or_deletes_them(stores, monkeypatch):

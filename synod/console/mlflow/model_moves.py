@@ -1,0 +1,187 @@
+"""The move of a logged model whose directory must not be written, by copy-on-write."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from replica.client.errors import Overloaded, SynodError
+from synod.console.artifacts.root import ArtifactRoot, join
+from synod.console.artifacts.scope import ArtifactScope
+from synod.console.mlflow.file_writes import copy_file
+from synod.console.mlflow.moved_paths import write_forwarding
+from synod.console.mlflow.version_copies import parse_group, switch_version
+from synod.filestore.errors import ContentError, NoData
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.metadata import Artifact
+from synod.metadata.assets.file_tree import is_within, relative_name
+from synod.metadata.maintenance.space.released import read_deleted
+from synod.metadata.mlflow.api.models.mapping import to_logged_info
+from synod.metadata.mlflow.api.store import MlflowStore
+from synod.metadata.model.errors import WrongState
+from synod.metadata.objects.file_registry import MANIFEST, Content, Registration
+from synod.metadata.storage.batching import map_concurrently
+from synod.metadata.storage.file_paths import FilePath, upload_directory
+from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.file_locks import FileLock, UploadTarget
+from synod.metadata.uploads.files import unregister_deleted
+from synod.metadata.uploads.locations import proxied_path
+from synod.metadata.uploads.manifests import (
+    CHANGE_ACTION,
+    Holder,
+    find_references,
+    read_batch,
+    read_files,
+    read_registrations,
+    require_mutable,
+    to_entry,
+    write_manifest,
+)
+
+
+class _Outdated(Exception):
+    """The model or one of its files has changed since the copy began."""
+
+
+class LoggedModelMove:
+    """Copies a logged model's files to a new directory of this store, and switches its URI in one transaction.
+
+    The new directory is of the same kind as the old one, with a registration for each file. The versions that lie in
+    the old one move too, unless they are protected. The URI that MLflow's clients see stays; see `moved_paths`.
+    """
+
+    def __init__(self, root: ArtifactRoot, store: MlflowStore, model: Artifact) -> None:
+        self._root, self._store, self._backend, self._model = root, store, store.metadata.backend, model
+        self._top, self._target = root.path_of(model.uri) or "", ""
+        self._old = parse_group(root.uri_of(self._top))
+        self._before: dict[str, Registration] = {}
+        """The old directory's registrations when the copy began."""
+        self._copies: dict[str, Registration] = {}
+        """The new directory's when it ended."""
+
+    @property
+    def _new(self) -> FilePath:
+        return parse_group(self._uri)
+
+    @property
+    def _uri(self) -> str:
+        return self._root.uri_of(self._target) + "/"
+
+    async def run(self) -> str | None:
+        """Return the new directory; empty if the model has changed meanwhile, and None if it cannot move."""
+        db = self._backend.db
+        if proxied_path(to_logged_info(self._model, {}).artifact_uri) is None:
+            return None  # its clients read the storage themselves, and would stay with the old files
+        if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(self._top):
+            return None  # it lies among another store's files, which this one's readers must not get
+        name = f"models/m-{uuid.uuid4().hex}/artifacts"
+        self._target = upload_directory(await self._backend.files.identity.ensure(), self._model.id, name)
+        try:
+            await self._copy_files()
+        except Exception:
+            await self._discard()
+            raise
+        try:  # after any other error the transaction may have committed, so the copies are left to `gc`
+            done = await db.transact(CHANGE_ACTION, self._switch_model, reading=True)
+        except _Outdated:
+            await self._discard()
+            return ""
+        while done is not None:
+            done = await db.transact(CHANGE_ACTION, partial(self._follow_model, done), reading=True)
+        return self._target
+
+    async def _copy_files(self) -> None:
+        reading = self._begin_reading()
+        self._before = await self._read_registrations(reading, self._old)
+        is_deleted = await read_deleted(self._store.metadata, self._root.uri_of(self._top), reading.revision)
+        names = await asyncio.to_thread(self._root.list_files, self._top)
+        names = [name for name in names if f"/{RESERVED_PREFIX}" not in f"/{name}" and not is_deleted(name)]
+        copied = await map_concurrently(self._copy_file, names)
+        self._copies = await self._read_registrations(self._begin_reading(), self._new)
+        if not self._copies.keys() >= set(filter(None, copied)):
+            raise Overloaded("the copy of a logged model was collected as garbage before the model could move to it")
+
+    async def _copy_file(self, name: str) -> str | None:
+        """Return the name unless the file has gone. It keeps its recorded digest, so damage is still reported."""
+        origin, path = join(self._top, name), join(self._target, name)
+
+        async def choose(_: TransactionBuilder) -> UploadTarget:
+            return UploadTarget(self._root.uri_of(path), is_owned=True)
+
+        lock = FileLock(self._backend, choose)
+        await lock.acquire()
+        try:
+            async with lock.renewed():
+                content = await asyncio.to_thread(copy_file, self._root, origin, path)
+        except NoData:
+            if await asyncio.to_thread(self._root.list_files, origin):
+                raise
+            await unregister_deleted(self._backend, self._new._replace(inner=name), self._backend.db.newest_revision)
+            return None
+        recorded: Content | None = self._before[name].content if name in self._before else None
+        await lock.release(recorded or content, is_stored=True)
+        return name
+
+    async def _switch_model(self, txn: TransactionBuilder) -> set[int] | None:
+        """Also switches the first versions. Returns as `read_batch` does."""
+        model = await self._backend.assets.read_artifact(txn, self._model.id)
+        before, copies = [await self._read_registrations(txn, group) for group in (self._old, self._new)]
+        if (model.uri, before, copies) != (self._model.uri, self._before, self._copies):
+            raise _Outdated
+        await self._backend.files.require_available(txn, self._uri)
+        await self._backend.writer.replace(txn, model, replace(model, uri=self._uri))
+        write_forwarding(self._backend, txn, self._uri, model.id)
+        return await self._switch_versions(txn, set(), copies)
+
+    async def _follow_model(self, done: set[int], txn: TransactionBuilder) -> set[int] | None:
+        if (await self._backend.assets.read_artifact(txn, self._model.id)).uri != self._uri:
+            return None
+        return await self._switch_versions(txn, done, await self._read_registrations(txn, self._new))
+
+    async def _switch_versions(
+        self, txn: TransactionBuilder, done: set[int], current: Mapping[str, Registration]
+    ) -> set[int] | None:
+        ids = await find_references(self._backend, txn, self._old)
+        holders, switched = await read_batch(self._backend, txn, self._old, ids, done)
+        for holder in holders:
+            try:
+                await require_mutable(self._backend, txn, self._old, [], [holder.artifact])
+            except WrongState:
+                continue
+            await self._switch_version(txn, holder, current)
+        return switched
+
+    async def _switch_version(
+        self, txn: TransactionBuilder, holder: Holder, current: Mapping[str, Registration]
+    ) -> None:
+        """Give a version its place in the new directory, and the changes that the model has got there."""
+        version, inner = holder.artifact, holder.path.inner
+        uri = self._root.uri_of(join(self._target, inner)) + "/" * holder.is_directory
+        moved, directory = replace(version, uri=uri), inner if holder.is_directory else inner.rpartition("/")[0]
+        if MANIFEST in version.custom:
+            files = {file.name: file for file in await asyncio.to_thread(read_files, *holder)}
+            for path in current.keys() | self._copies.keys():
+                is_own = is_within(path, inner) and f"/{RESERVED_PREFIX}" not in f"/{path}"
+                if is_own and current.get(path) != self._copies.get(path):
+                    files.pop(name := relative_name(path, directory), None)
+                    files |= {name: to_entry(name, current[path].content)} if path in current else {}
+            digest, manifest = await write_manifest(self._backend, txn, uri, parse_group(uri), files.values())
+            moved = replace(moved, digest=digest, custom=version.custom | {MANIFEST: manifest})
+        await switch_version(self._store, txn, version, moved)
+
+    def _begin_reading(self) -> TransactionBuilder:
+        return TransactionBuilder(self._backend.db, reading=True, revision=self._backend.db.newest_revision)
+
+    async def _read_registrations(self, txn: TransactionBuilder, group: FilePath) -> dict[str, Registration]:
+        items = await txn.get_prefix(self._backend.keys.file_records_of(group.group)[0])
+        return read_registrations(items, group.directory)
+
+    async def _discard(self) -> None:
+        with suppress(SynodError, ContentError, OSError):
+            await asyncio.to_thread(self._root.delete, self._target.removesuffix("/artifacts"))
+            await unregister_deleted(self._backend, self._new, self._backend.db.newest_revision)

@@ -1,0 +1,153 @@
+"""A logged model whose directory must not be written moves to a new one, and its first URI still leads to its files."""
+
+import asyncio
+
+import pytest
+
+from replica.client import connect_async
+from synod.console.artifacts.root import PendingFile
+from synod.console.artifacts.scope import ArtifactScope
+from synod.filestore.sources import local_path
+from synod.metadata import AsyncMetadata
+from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.transfer.backup.api import backup, restore
+from synod.metadata.uploads import manifests
+from tests.support.file_site import FileSite, Refused, read_tree
+from tests.support.mlflow_routes import api_client
+from tests.support.nodes import eventually
+from tests.support.space import contents
+from tests.unit.console.artifacts.file_layer_support import MODEL, LoggedModel, pause_commit, site
+
+__all__ = ["site"]
+
+pytestmark = pytest.mark.heavy
+
+PATCHED = MODEL | {"MLmodel": b"patched"}
+
+
+async def block(site, model, name="MLmodel"):
+    await site.md.backend.files.retire(parse_path((await model.artifact(site)).uri), [name])
+
+
+@pytest.fixture
+async def model(site):
+    """A logged model whose ``MLmodel`` must not be written."""
+    await block(site, created := await LoggedModel.create(site, MODEL))
+    return created
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["inline manifest", "external manifest"])
+async def test_a_model_moves_with_its_versions_and_leaves_no_file_behind(site, model, tmp_path, monkeypatch, is_large):
+    monkeypatch.setattr(manifests, "BATCH_HOLDERS_MAX", 2)
+    if is_large:
+        monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
+    versions, part = [await model.register(site) for _ in range(3)], await model.register(site, "data")
+    await model.put(site, "MLmodel", b"first move")
+    versions.append(await model.register(site))
+    cached = await site.download_uri(versions[0])
+    await block(site, model)
+    await model.put(site, "MLmodel", b"patched")
+    await site.file("PUT", f"{cached}/data/added", b"added")
+    await site.file("DELETE", f"{model.uri}/data/weights")
+    await site.md.gc(grace_s=0, unregistered=True)
+    expected = {"MLmodel": b"patched", "data/added": b"added"}
+    assert [await model.files(site), *[await site.version(each) for each in versions]] == [expected] * 5
+    assert await site.version(part) == {"added": b"added"}
+    assert (await site.md.check_files()).faults == (await backup(site.md, tmp_path / "backup")).problems == []
+    await site.call("DELETE", f"logged-models/{model.id}")
+    await site.md.gc(grace_s=0)
+    assert await site.version(versions[-1]) == expected
+    await site.call("DELETE", "registered-models/delete", name="net")
+    await site.md.gc(grace_s=0)
+    assert contents(site.root) == []
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_the_first_uri_leads_to_a_model_that_was_restored_from_a_backup(site, model, tmp_path, has_moved):
+    version = await model.register(site)
+    if has_moved:
+        await model.put(site, "MLmodel", b"flavors")
+    await backup(site.md, tmp_path / "backup")
+    store = connect_async("memory:")
+    async with api_client(site.root, lambda *_, **__: store) as http:
+        other = FileSite(http, AsyncMetadata(store), site.root, tmp_path / "other")
+        await restore(other.md, tmp_path / "backup", artifacts=str(site.root))
+        await model.put(other, "MLmodel", b"patched")
+        assert await model.files(other) == await other.version(version) == PATCHED
+    assert await model.files(site) == await site.version(version) == MODEL
+
+
+async def test_a_frozen_version_refuses_its_files_and_stays_when_its_model_moves(site, model):
+    version = await model.register(site, "data")
+    await site.md.freeze_versions()
+    await block(site, model, "data/weights")
+    with pytest.raises(Refused, match="net@1"):
+        await model.put(site, "data/weights", b"other")
+    assert sorted(contents(site.root)) == sorted(MODEL.values())
+    await model.put(site, "MLmodel", b"patched")
+    await model.put(site, "data/weights", b"other")
+    await site.md.gc(grace_s=0)
+    assert await site.version(version) == {"weights": b"weights"}
+
+
+async def test_a_move_does_not_hide_damage(site, model):
+    (local_path((await model.artifact(site)).uri) / "data/weights").write_bytes(b"WEIGHTS")
+    await model.put(site, "MLmodel", b"patched")
+    with pytest.raises(Refused, match="damaged"):
+        await site.file("GET", f"{model.uri}/data/weights")
+
+
+async def test_a_failed_move_leaves_the_model_whole(site, model, monkeypatch):
+    def fail(_):
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(PendingFile, "commit", fail)
+        with pytest.raises(Refused, match="space"):
+            await model.put(site, "MLmodel", b"patched")
+    assert await model.files(site) == MODEL
+    assert not list(site.root.glob("stores/*/*/models/m-*"))
+
+
+async def test_files_that_the_stores_readers_must_not_get_are_not_copied(site, model, monkeypatch):
+    async def deny(*_):
+        return False
+
+    monkeypatch.setattr(ArtifactScope, "allows_sharing", deny)
+    with pytest.raises(Refused, match="was not stored"):
+        await model.put(site, "MLmodel", b"patched")
+    assert sorted(contents(site.root)) == sorted(MODEL.values())
+
+
+async def test_a_model_that_clients_address_without_the_proxy_stays(site):
+    created = await site.call("POST", "experiments/create", name="direct", artifact_location=f"{site.root}/direct")
+    info = (await site.call("POST", "logged-models", **created))["model"]["info"]
+    await block(site, model := LoggedModel(info["model_id"], f"/direct/models/{info['model_id']}/artifacts"))
+    with pytest.raises(Refused, match="was not stored"):
+        await model.put(site, "MLmodel", b"patched")
+
+
+async def test_an_upload_that_a_move_overtakes_is_told_to_retry(site, model, monkeypatch):
+    paused, resumed = pause_commit(monkeypatch, lambda path: path.endswith("added"))
+    slow = asyncio.create_task(model.put(site, "added", b"slow"))
+    await eventually(lambda: paused, "the first upload")
+    try:
+        await model.put(site, "MLmodel", b"patched")
+    finally:
+        resumed.set()
+    with pytest.raises(Refused, match="429"):
+        await slow
+
+
+@pytest.mark.parametrize("name", ["data/weights", "added", "MLmodel"])
+async def test_an_upload_and_a_registration_that_overtake_a_move_are_kept(site, model, monkeypatch, name):
+    paused, resumed = pause_commit(monkeypatch, lambda path: path.startswith("stores/"))
+    slow = asyncio.create_task(model.put(site, "MLmodel", b"patched"))
+    await eventually(lambda: paused or slow.done(), "the copy")
+    version = await model.register(site)
+    await model.put(site, name, b"quick")
+    resumed.set()
+    await slow
+    assert await model.files(site) == await site.version(version) == MODEL | {name: b"quick", "MLmodel": b"patched"}
+    (moved,) = site.root.glob("stores/*/*/models/m-*/artifacts")
+    assert read_tree(moved) == await model.files(site)
