@@ -15,7 +15,7 @@ from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.file_writes import copy_file
 from synod.console.mlflow.moved_paths import write_forwarding
-from synod.console.mlflow.version_copies import parse_group, switch_version
+from synod.console.mlflow.version_copies import find_move_lock, parse_group, switch_version
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact
@@ -74,6 +74,11 @@ class LoggedModelMove:
 
     async def run(self) -> str | None:
         """Return the new directory; empty if the model has changed meanwhile, and None if it cannot move."""
+        async with find_move_lock(self._root, self._top):
+            current = await self._backend.assets.artifacts([self._model.id], self._backend.db.newest_revision)
+            return await self._move() if [each.uri for each in current] == [self._model.uri] else ""
+
+    async def _move(self) -> str | None:
         db = self._backend.db
         if proxied_path(to_logged_info(self._model, {}).artifact_uri) is None:
             return None  # its clients read the storage themselves, and would stay with the old files

@@ -31,7 +31,11 @@ from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.manifests import CHANGE_ACTION, read_files, require_mutable, to_entry, write_manifest
 
 _MOVE_LOCKS: Final = WeakValueDictionary[tuple[ArtifactRoot, str], asyncio.Lock]()
-"""By a version's path in a console's root. Uploads at once, and a client's retries, then copy it only once."""
+
+
+def find_move_lock(root: ArtifactRoot, path: str) -> asyncio.Lock:
+    """Return a console's lock on a path's move. Uploads at once, and a client's retries, then copy it only once."""
+    return _MOVE_LOCKS.setdefault((root, path), asyncio.Lock())
 
 
 class VersionDirectory:
@@ -73,7 +77,7 @@ class VersionMove:
 
         Without an upload, the versions move with the files that they have.
         """
-        async with _MOVE_LOCKS.setdefault((self._root, self._first.top), asyncio.Lock()):
+        async with find_move_lock(self._root, self._first.top):
             version = self._first.version
             current = await self._backend.assets.artifacts([version.id], self._backend.db.newest_revision)
             return await self._move(upload) if [each.revision for each in current] == [version.revision] else None

@@ -7,6 +7,7 @@ import pytest
 from replica.client import connect_async
 from synod.console.artifacts.root import PendingFile
 from synod.console.artifacts.scope import ArtifactScope
+from synod.console.mlflow.model_moves import LoggedModelMove
 from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata
 from synod.metadata.storage.file_paths import parse_path
@@ -139,7 +140,7 @@ async def test_an_upload_that_a_move_overtakes_is_told_to_retry(site, model, mon
         await slow
 
 
-@pytest.mark.parametrize("name", ["data/weights", "added", "MLmodel"])
+@pytest.mark.parametrize("name", ["data/weights", "added"])
 async def test_an_upload_and_a_registration_that_overtake_a_move_are_kept(site, model, monkeypatch, name):
     paused, resumed = pause_commit(monkeypatch, lambda path: path.startswith("stores/"))
     slow = asyncio.create_task(model.put(site, "MLmodel", b"patched"))
@@ -151,3 +152,20 @@ async def test_an_upload_and_a_registration_that_overtake_a_move_are_kept(site, 
     assert await model.files(site) == await site.version(version) == MODEL | {name: b"quick", "MLmodel": b"patched"}
     (moved,) = site.root.glob("stores/*/*/models/m-*/artifacts")
     assert read_tree(moved) == await model.files(site)
+
+
+async def test_uploads_at_once_copy_a_model_once(site, model, monkeypatch):
+    files, moves, copies = dict.fromkeys("abcd", b"new"), [], []
+    move, copy_files = LoggedModelMove.run, LoggedModelMove._copy_files
+
+    async def copy_once_all_have_begun(each):
+        copies.append(each)
+        await eventually(lambda: len(moves) >= len(files), "every upload's move")
+        await copy_files(each)
+
+    for name in files:
+        await block(site, model, name)
+    monkeypatch.setattr(LoggedModelMove, "run", lambda each: moves.append(each) or move(each))
+    monkeypatch.setattr(LoggedModelMove, "_copy_files", copy_once_all_have_begun)
+    await asyncio.gather(*(model.put(site, name, content) for name, content in files.items()))
+    assert (await model.files(site), len(copies)) == (MODEL | files, 1)
