@@ -6,7 +6,7 @@ from posixpath import dirname
 
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.artifacts.scope import ArtifactScope
-from synod.console.mlflow.model_moves import LoggedModelMove
+from synod.console.mlflow.model_moves import LoggedModelMove, finish_move
 from synod.console.mlflow.moved_paths import CurrentPath
 from synod.console.mlflow.source_versions import SourceVersions
 from synod.console.mlflow.version_copies import VersionMove, parse_group
@@ -19,7 +19,7 @@ from synod.metadata.uploads.manifests import find_references, require_mutable
 
 
 class PathBlocked(WrongState):
-    """The path is retired, or another store may need it."""
+    """The path is retired, another store may need it, or its logged model has not finished a move."""
 
 
 async def move_owner(root: ArtifactRoot, store: MlflowStore, blocked: CurrentPath, revision: int) -> str | None:
@@ -28,16 +28,20 @@ async def move_owner(root: ArtifactRoot, store: MlflowStore, blocked: CurrentPat
     Returns the new directory; empty if they have changed since, and None if nothing can move. Raises `WrongState` if a
     protected version has the path.
     """
+    if blocked.moving is not None:
+        await finish_move(root, store, blocked.moving)
+        return ""
     backend, file = store.metadata.backend, parse_group(root.uri_of(blocked.path))
     reading = TransactionBuilder(backend.db, reading=True, revision=revision)
     holders = await require_mutable(backend, reading, file, await find_references(backend, reading, file))
     if blocked.model is not None:
         return await LoggedModelMove(root, store, blocked.model).run()
     versions = [each.artifact for each in holders if each.artifact.asset and MANIFEST in each.artifact.custom]
+    versions.sort(key=lambda each: len(each.uri))  # the outermost takes the others along
     scope = ArtifactScope(root, backend, revision)
     if not versions or not await scope.allows_sharing(root.path_of(versions[0].uri) or ""):
         return None
     runs = await backend.db.read_ids(backend.keys.edges_of(versions[0].id, EdgeCode.PRODUCERS), revision)
     sources = await SourceVersions(root, backend, reading, scope).read(run := next(iter(runs), 0))
-    places = [sources.place_of(each) for each in versions if each.uri == versions[0].uri]
+    places = [sources.place_of(each) for each in versions]
     return dirname(await VersionMove(root, store, run, places).run() or "")

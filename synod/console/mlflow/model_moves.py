@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -14,12 +13,11 @@ from replica.client.errors import Overloaded, SynodError
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.file_writes import copy_file
-from synod.console.mlflow.moved_paths import write_forwarding
+from synod.console.mlflow.moved_paths import read_origin, write_forwarding
 from synod.console.mlflow.version_copies import find_move_lock, parse_group, switch_version
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact
-from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.mlflow.api.models.mapping import to_logged_info
 from synod.metadata.mlflow.api.store import MlflowStore
@@ -33,13 +31,11 @@ from synod.metadata.uploads.files import unregister_deleted
 from synod.metadata.uploads.locations import proxied_path
 from synod.metadata.uploads.manifests import (
     CHANGE_ACTION,
-    Holder,
     find_references,
     read_batch,
     read_files,
     read_registrations,
     require_mutable,
-    to_entry,
     write_manifest,
 )
 
@@ -84,6 +80,7 @@ class LoggedModelMove:
             return None  # its clients read the storage themselves, and would stay with the old files
         if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(self._top):
             return None  # it lies among another store's files, which this one's readers must not get
+        await finish_move(self._root, self._store, self._model)
         name = f"models/m-{uuid.uuid4().hex}/artifacts"
         self._target = upload_directory(await self._backend.files.identity.ensure(), self._model.id, name)
         try:
@@ -96,8 +93,8 @@ class LoggedModelMove:
         except _Outdated:
             await self._discard()
             return ""
-        while done is not None:
-            done = await db.transact(CHANGE_ACTION, partial(self._follow_model, done), reading=True)
+        if done is not None:
+            await finish_move(self._root, self._store, replace(self._model, uri=self._uri))
         return self._target
 
     async def _copy_files(self) -> None:
@@ -139,45 +136,9 @@ class LoggedModelMove:
         if (model.uri, before, copies) != (self._model.uri, self._before, self._copies):
             raise _Outdated
         await self._backend.files.require_available(txn, self._uri)
-        await self._backend.writer.replace(txn, model, replace(model, uri=self._uri))
-        write_forwarding(self._backend, txn, self._uri, model.id)
-        return await self._switch_versions(txn, set(), copies)
-
-    async def _follow_model(self, done: set[int], txn: TransactionBuilder) -> set[int] | None:
-        if (await self._backend.assets.read_artifact(txn, self._model.id)).uri != self._uri:
-            return None
-        return await self._switch_versions(txn, done, await self._read_registrations(txn, self._new))
-
-    async def _switch_versions(
-        self, txn: TransactionBuilder, done: set[int], current: Mapping[str, Registration]
-    ) -> set[int] | None:
-        ids = await find_references(self._backend, txn, self._old)
-        holders, switched = await read_batch(self._backend, txn, self._old, ids, done)
-        for holder in holders:
-            try:
-                await require_mutable(self._backend, txn, self._old, [], [holder.artifact])
-            except WrongState:
-                continue
-            await self._switch_version(txn, holder, current)
-        return switched
-
-    async def _switch_version(
-        self, txn: TransactionBuilder, holder: Holder, current: Mapping[str, Registration]
-    ) -> None:
-        """Give a version its place in the new directory, and the changes that the model has got there."""
-        version, inner = holder.artifact, holder.path.inner
-        uri = self._root.uri_of(join(self._target, inner)) + "/" * holder.is_directory
-        moved, directory = replace(version, uri=uri), inner if holder.is_directory else inner.rpartition("/")[0]
-        if MANIFEST in version.custom:
-            files = {file.name: file for file in await asyncio.to_thread(read_files, *holder)}
-            for path in current.keys() | self._copies.keys():
-                is_own = is_within(path, inner) and f"/{RESERVED_PREFIX}" not in f"/{path}"
-                if is_own and current.get(path) != self._copies.get(path):
-                    files.pop(name := relative_name(path, directory), None)
-                    files |= {name: to_entry(name, current[path].content)} if path in current else {}
-            digest, manifest = await write_manifest(self._backend, txn, uri, parse_group(uri), files.values())
-            moved = replace(moved, digest=digest, custom=version.custom | {MANIFEST: manifest})
-        await switch_version(self._store, txn, version, moved)
+        await self._backend.writer.replace(txn, model, moved := replace(model, uri=self._uri))
+        write_forwarding(self._backend, txn, self._root.uri_of(self._top) + "/", model.id)  # a restore writes none
+        return await _switch_versions(self._root, self._store, txn, moved, self._top, done=set())
 
     def _begin_reading(self) -> TransactionBuilder:
         return TransactionBuilder(self._backend.db, reading=True, revision=self._backend.db.newest_revision)
@@ -190,3 +151,41 @@ class LoggedModelMove:
         with suppress(SynodError, ContentError, OSError):
             await asyncio.to_thread(self._root.delete, self._target.removesuffix("/artifacts"))
             await unregister_deleted(self._backend, self._new, self._backend.db.newest_revision)
+
+
+async def finish_move(root: ArtifactRoot, store: MlflowStore, model: Artifact) -> None:
+    """Let the remaining versions follow a logged model. Its files do not change until they have."""
+    backend = store.metadata.backend
+
+    async def build(done: set[int], txn: TransactionBuilder) -> set[int] | None:
+        origin = await read_origin(backend, txn, model)
+        if not origin or (await backend.assets.read_artifact(txn, model.id)).uri != model.uri:
+            return None
+        await ArtifactScope(root, backend, txn.revision).require(root.path_of(model.uri) or "", write=True)
+        return await _switch_versions(root, store, txn, model, origin, done=done)
+
+    done: set[int] | None = set()
+    while done is not None:
+        done = await backend.db.transact(CHANGE_ACTION, partial(build, done), reading=True)
+
+
+async def _switch_versions(
+    root: ArtifactRoot, store: MlflowStore, txn: TransactionBuilder, model: Artifact, origin: str, *, done: set[int]
+) -> set[int] | None:
+    """Give the next versions at ``origin`` their places in a model's directory. Returns as `read_batch` does."""
+    backend, old, top = store.metadata.backend, parse_group(root.uri_of(origin)), root.path_of(model.uri) or ""
+    holders, switched = await read_batch(backend, txn, old, await find_references(backend, txn, old), done)
+    for holder in holders:
+        try:
+            await require_mutable(backend, txn, old, [], [version := holder.artifact])
+        except WrongState:
+            continue
+        uri = root.uri_of(join(top, holder.path.inner)) + "/" * holder.is_directory
+        moved = replace(version, uri=uri)
+        if MANIFEST in version.custom:
+            files = await asyncio.to_thread(read_files, *holder)
+            digest, manifest = await write_manifest(backend, txn, uri, parse_group(uri), files)
+            moved = replace(moved, digest=digest, custom=version.custom | {MANIFEST: manifest})
+        await switch_version(store, txn, version, moved)
+    write_forwarding(backend, txn, root.uri_of(top) + "/", model.id, "" if switched is None else origin)
+    return switched

@@ -13,7 +13,7 @@ import msgspec
 from replica.client import KeyValue
 from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.artifacts.scope import ArtifactScope
-from synod.console.mlflow.moved_paths import CurrentPath, resolve_path
+from synod.console.mlflow.moved_paths import CurrentPath, read_origin, resolve_path
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.metadata import Artifact, Execution
 from synod.metadata.assets.file_tree import overlap
@@ -65,9 +65,15 @@ class ProxyPaths:
     async def find_place(self, path: str) -> tuple[CurrentPath, bool]:
         """Return the place that a client's path stands for, and whether that names a `VERSION_DIRECTORY`."""
         if (found := await self.version_of(path)) is None:
-            return await self.resolve(check_path(path)), False
-        current = await self.resolve(stored := await self.version_path(*found))
-        return current if current.path == stored else CurrentPath(stored), True  # it may have stayed behind
+            place = current = await self.resolve(check_path(path))
+        else:
+            current = await self.resolve(stored := await self.version_path(*found))
+            place = current if current.path == stored else CurrentPath(stored)  # it may have stayed behind
+        if current.model is not None:
+            reading = TransactionBuilder(self._backend.db, reading=True, revision=self._revision)
+            if await read_origin(self._backend, reading, current.model):
+                place = place._replace(moving=current.model)
+        return place, found is not None
 
     async def run_of(self, path: str) -> RunPath | None:
         """Return the run whose artifact URI holds a path."""

@@ -19,6 +19,7 @@ from synod.console.artifacts.tree import RunTrees
 from synod.console.mlflow.blocked_paths import PathBlocked, move_owner
 from synod.console.mlflow.file_writes import HashedFile, copy_file, create_file, write_file
 from synod.console.mlflow.hashing import DigestTasks
+from synod.console.mlflow.model_moves import finish_move
 from synod.console.mlflow.moved_paths import CurrentPath
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
 from synod.console.mlflow.source_versions import SourceVersions, VersionPath
@@ -104,7 +105,11 @@ class ArtifactUploads:
         """Delete a file or a directory. Files that a training has logged are left to garbage collection."""
         backend, revision = store.metadata.backend, await require_write_access(store.metadata)
         paths = ProxyPaths(self._root, store, revision)
-        addressed, ((path, model), _) = path, await paths.find_place(path)
+        addressed, ((path, model, moving), _) = path, await paths.find_place(path)
+        if moving is not None:
+            await finish_move(self._root, store, moving)
+            await self.delete(store, addressed)
+            return
         reading = TransactionBuilder(backend.db, reading=True, revision=revision)
         if (owner := await paths.run_of(path)) is not None:
             stored = await self._stored_paths(paths, backend, owner, path, revision)
@@ -330,7 +335,9 @@ class Upload:
         await self._prefetch_run(txn)
         paths = ProxyPaths(self._root, self._store, txn.revision)
         self._place, found = (CurrentPath(self._path), False) if self._is_copy else await paths.find_place(self._path)
-        (stored, model), self._chosen_at = self._place, txn.revision
+        (stored, model, moving), self._chosen_at = self._place, txn.revision
+        if moving is not None:
+            raise PathBlocked(f"{self._path!r} was not stored: its logged model is moving")
         if model is not None:
             txn.require_unchanged(self._backend.keys.object(model.id), model.revision)
         owner = await paths.run_of(stored)

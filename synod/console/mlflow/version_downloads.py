@@ -11,6 +11,7 @@ import os
 from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.tree import RunTrees, list_sizes
+from synod.console.mlflow.moved_paths import has_forwarding
 from synod.console.mlflow.registry import VersionRequest
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
 from synod.filestore.listing import abbreviate
@@ -52,10 +53,10 @@ async def own_directory(trees: RunTrees, store: MlflowStore, version: Artifact, 
     path, own = trees.root.path_of(version.uri), f"{PROXY}{VERSION_DIRECTORY}{version.id}"
     if path is None or (group := parse_path(f"/{path}")) is None:
         return None
+    if group.kind != "mlflow":  # a forwarding may also lie below its path
+        return own if await has_forwarding(store.metadata.backend, group, revision) else None
     if (await ProxyPaths(trees.root, store, revision).resolve(path)).path != path:
         return own
-    if group.kind != "mlflow":
-        return None
     if lists_files(version) and not version.uri.endswith("/"):
         return own  # the client would list the file as an empty directory
     if (owner := await ProxyPaths(trees.root, store, revision).run_of(path)) is None:

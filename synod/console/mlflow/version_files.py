@@ -115,7 +115,7 @@ class _SourceFiles:
         paths = ProxyPaths(self._root, self._store, txn.revision)
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
             await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
-        addressed, (path, model) = path, await paths.resolve(path)
+        addressed, (path, model, _) = path, await paths.resolve(path)
         owner = await paths.run_of(path)
         if owner is None and not await paths.scope.allows_sharing(path, txn.revision):
             return VersionFiles(source.files)

@@ -202,6 +202,24 @@ async def test_a_presigned_upload_moves_a_model_before_its_transfer(site, storag
     assert await files.proxied(model.uri) == MODEL | {"MLmodel": b"patched"}
 
 
+async def test_a_presigned_upload_that_a_move_overtakes_fails_and_changes_nothing(site, storage, tmp_path):
+    if not storage.url.startswith("s3:"):
+        pytest.skip("presigned URLs need S3")
+    files = FileSite(site.http, site.md, storage.url, tmp_path)
+    model = await LoggedModel.create(files, MODEL)
+    version = await model.register(files)
+    api, directory = PROXY.removesuffix("/artifacts"), model.uri.removeprefix("mlflow-artifacts:/")
+    begun = (await files.request("POST", f"{api}/mpu/create/{directory}/data", json={"path": "weights"})).json()
+    async with httpx.AsyncClient() as direct:
+        etag = (await direct.put(begun["credentials"][0]["url"], content=b"slow")).headers["etag"]
+    await site.md.backend.files.retire(parse_path((await model.artifact(files)).uri), ["MLmodel"])
+    await model.put(files, "MLmodel", b"patched")
+    parts = {"path": "weights", "upload_id": begun["upload_id"], "parts": [{"part_number": 1, "etag": etag}]}
+    with pytest.raises(Refused, match="404"):
+        await files.request("POST", f"{api}/mpu/complete/{directory}/data", json=parts)
+    assert await files.proxied(model.uri) == await files.version(version) == MODEL | {"MLmodel": b"patched"}
+
+
 async def test_a_frozen_version_in_a_later_directory_refuses_a_deletion(site, monkeypatch, tmp_path):
     files = FileSite(site.http, site.md, None, tmp_path)
     run = await files.new_run()

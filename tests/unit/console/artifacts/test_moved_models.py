@@ -7,7 +7,9 @@ import pytest
 from replica.client import connect_async
 from synod.console.artifacts.root import PendingFile
 from synod.console.artifacts.scope import ArtifactScope
+from synod.console.mlflow import model_moves
 from synod.console.mlflow.model_moves import LoggedModelMove
+from synod.console.mlflow.version_copies import switch_version
 from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata
 from synod.metadata.storage.file_paths import parse_path
@@ -169,3 +171,60 @@ async def test_uploads_at_once_copy_a_model_once(site, model, monkeypatch):
     monkeypatch.setattr(LoggedModelMove, "_copy_files", copy_once_all_have_begun)
     await asyncio.gather(*(model.put(site, name, content) for name, content in files.items()))
     assert (await model.files(site), len(copies)) == (MODEL | files, 1)
+
+
+@pytest.mark.parametrize("request_kind", ["retry", "deletion", "upload to the last version"])
+async def test_the_next_change_finishes_a_move_that_was_interrupted(site, model, monkeypatch, request_kind):
+    monkeypatch.setattr(manifests, "BATCH_HOLDERS_MAX", 2)
+    versions, switched = [await model.register(site) for _ in range(5)], []
+
+    async def fail_after_first_batch(store, txn, before, after):
+        if len({*switched, before.id}) > 2:
+            raise OSError(28, "No space left on device")
+        switched.append(before.id)
+        await switch_version(store, txn, before, after)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(model_moves, "switch_version", fail_after_first_batch)
+        with pytest.raises(Refused, match="space"):
+            await model.put(site, "MLmodel", b"patched")
+    assert [await site.version(each) for each in versions] == [MODEL] * 5
+    if request_kind == "deletion":
+        await site.file("DELETE", f"{model.uri}/MLmodel")
+    else:
+        uri = model.uri if request_kind == "retry" else await site.download_uri(versions[-1])
+        await site.file("PUT", f"{uri}/MLmodel", b"patched")
+    await site.md.gc(grace_s=0)
+    expected = {"data/weights": b"weights"} if request_kind == "deletion" else PATCHED
+    assert [await model.files(site), *[await site.version(each) for each in versions]] == [expected] * 6
+    assert sorted(contents(site.root)) == sorted(expected.values())
+
+
+async def test_a_versions_uri_leads_to_a_restored_model_that_moves_again(site, model, tmp_path):
+    version = await model.register(site)
+    await model.put(site, "MLmodel", b"first move")
+    await backup(site.md, tmp_path / "backup")
+    store = connect_async("memory:")
+    async with api_client(site.root, lambda *_, **__: store) as http:
+        other = FileSite(http, AsyncMetadata(store), site.root, tmp_path / "other")
+        await restore(other.md, tmp_path / "backup", artifacts=str(site.root))
+        cached = await other.download_uri(version)
+        await block(other, model)
+        await model.put(other, "MLmodel", b"patched")
+        await other.file("PUT", f"{cached}/added", b"added")
+        assert await model.files(other) == await other.version(version) == PATCHED | {"added": b"added"}
+
+
+async def test_a_runs_file_whose_name_holds_a_models_path_stays_out_of_that_model(site):
+    model = await LoggedModel.create(site, MODEL)
+    created = await site.call("POST", "experiments/create", name="own", artifact_location="mlflow-artifacts:/own")
+    run = (await site.call("POST", "runs/create", **created))["run"]["info"]["artifact_uri"]
+    await site.file("PUT", uri := f"{run}/mlruns/0/models/{model.id}/artifacts/notes", b"notes")
+    assert (await site.file("GET", uri), await model.files(site)) == (b"notes", MODEL)
+
+
+async def test_a_native_download_reads_the_new_files_of_a_moved_model(site, model):
+    await model.register(site)
+    await model.put(site, "MLmodel", b"patched")
+    await site.md.gc(grace_s=0)
+    assert await site.native((await model.artifact(site)).id) == PATCHED

@@ -297,3 +297,53 @@ async def test_uploads_at_once_copy_a_version_once(site, monkeypatch):
     monkeypatch.setattr(VersionMove, "_copy_files", copy_once_all_have_begun)
     await asyncio.gather(*(site.put(run, f"model/{name}", content) for name, content in files.items()))
     assert (await site.version(version), len(copies)) == (MODEL | files, 1)
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["inline manifest", "external manifest"])
+@pytest.mark.parametrize("sources", [("model", "model/data"), ("model/data", "model")])
+async def test_nested_versions_all_get_a_direct_upload(site, monkeypatch, sources, is_large):
+    if is_large:
+        monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
+    run = await run_with_model(site, "logged")
+    versions = {source: await site.register(run, source) for source in sources}
+    uri = await site.download_uri(versions["model"])
+    await retire(site, versions["model"], "data/weights")
+    await site.file("PUT", f"{uri}/data/weights", b"new")
+    await site.put(run, "model/data/added", b"added")
+    await site.md.gc(grace_s=0)
+    assert await site.version(versions["model"]) == MODEL | {"data/weights": b"new", "data/added": b"added"}
+    assert await site.version(versions["model/data"]) == {"weights": b"new", "added": b"added"}
+    await site.call("DELETE", "registered-models/delete", name="net")
+    await site.md.delete(run, cascade=True)
+    await site.md.gc(grace_s=0)
+    assert contents(site.root) == []
+
+
+async def test_a_nested_version_keeps_a_file_that_the_outer_one_lacks(site):
+    run = await run_with_model(site, "uploaded")
+    outer = await site.register(run, "model")
+    (local_path((await site.md.resolve(outer)).uri) / "data/direct").write_bytes(b"direct")
+    inner = await site.register(run, "model/data")
+    await retire(site, outer, "data/weights")
+    await site.put(run, "model/data/weights", b"new")
+    assert await site.version(inner) == {"weights": b"new", "direct": b"direct"}
+
+
+async def test_a_version_that_encloses_the_old_place_of_another_keeps_its_own_files(site):
+    run = await run_with_model(site, "logged")
+    inner = await site.register(run, "model/data")
+    await retire(site, inner, "weights")
+    await site.file("PUT", f"{await site.download_uri(inner)}/weights", b"new")
+    assert await site.version(await site.register(run, "model")) == MODEL
+
+
+@pytest.mark.parametrize(("source", "name"), [("model", "data/weights"), ("model/data", "weights")])
+async def test_a_later_version_does_not_take_over_the_old_uri_of_another(site, source, name):
+    run, first = await blocked_version(site, "logged")
+    uri = await site.download_uri(first)
+    await site.file("PUT", f"{uri}/MLmodel", b"patched")
+    second = await site.register(run, source)
+    await retire(site, second, name)
+    await site.file("PUT", f"{await site.download_uri(second)}/{name}", b"second")
+    assert (await site.version(second))[name] == b"second"
+    assert await site.proxied(uri) == PATCHED

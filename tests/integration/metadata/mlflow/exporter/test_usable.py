@@ -13,6 +13,7 @@ import pytest
 
 import synod
 from synod.metadata.runs.lifecycle.belongings import TREATMENTS, Belonging, takes
+from synod.metadata.storage.file_paths import parse_path
 from tests.integration.metadata.mlflow.exporter.answers import read_answers
 from tests.integration.metadata.mlflow.exporter.site import client_of
 from tests.support import releases, traces
@@ -166,3 +167,19 @@ def test_a_repeat_repairs_the_unedited_copies_of_the_first_release(server, shell
         "edited": edited,
     }
     assert load_text(f"runs:/{copy}/notes.txt") == "edited"
+
+
+def test_a_logged_model_that_has_moved_is_exported_with_its_new_files(site, tmp_path):
+    model = site.ours.create_logged_model(site.ours.create_experiment("moved"), "model").model_id
+    site.ours.log_model_artifact(model, site.new_file("weights", "first"))
+    site.ours.create_registered_model("net")
+    site.ours.create_model_version("net", f"models:/{model}", model_id=model)
+    before = site.md.resolve("net@1").uri
+    site.md.store.call(lambda store: site.md._inner(store).backend.files.retire(parse_path(before), ["weights"]))
+    site.ours.log_model_artifact(model, site.new_file("weights", "second"))
+    assert site.md.resolve("net@1").uri != before
+    site.export()
+    (copy,) = site.theirs.search_logged_models([site.theirs.get_experiment_by_name("moved").experiment_id])
+    assert site.theirs.get_model_version("net", "1").source == f"models:/{copy.model_id}"
+    stored = copy.artifact_location.removeprefix("mlflow-artifacts:")
+    assert httpx.get(f"{site.server}/api/2.0/mlflow-artifacts/artifacts{stored}/weights").text == "second"

@@ -308,6 +308,17 @@ async def test_each_store_keeps_its_own_uploads_to_a_shared_logged_model(stores,
             assert not (await site.md.check_files()).faults
 
 
+async def test_the_directory_that_a_logged_model_has_left_is_collected_once_the_copy_is_gone(stores, root):
+    async with stores.site("original") as site:
+        model = await LoggedModel.create(site, MODEL)
+    copy = await stores.copy("original", "copy")
+    async with stores.site("original") as site:
+        await model.put(site, "MLmodel", b"patched")
+        assert left(await site.md.gc(grace_s=0, unregistered=True)) == {"claimed": 2}
+        await site.md.gc(grace_s=0, unregistered=True, drop_claim=copy)
+        assert sorted(contents(root)) == sorted((await model.files(site)).values()) == [b"patched", b"weights"]
+
+
 async def test_an_upload_moves_a_logged_model_once_if_a_fast_clock_makes_a_claim_cover_new_files(stores, monkeypatch):
     async with stores.site("original") as site:
         model = await LoggedModel.create(site, MODEL)
