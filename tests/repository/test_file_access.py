@@ -25,7 +25,6 @@ OPENERS = {
 ASK = {
     "complete_backup/files": {"require_inside"},
     "console/artifacts/scope": {"may_read", "ForeignFileFinder"},
-    "console/mlflow/blocked_paths": {"allows_sharing"},
     "console/mlflow/model_moves": {"allows_sharing"},
     "console/mlflow/version_copies": {"allows_sharing"},
     "console/mlflow/version_files": {"allows_sharing"},

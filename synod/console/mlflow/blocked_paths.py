@@ -1,19 +1,13 @@
-"""Makes way for an upload to a path that must not be written, by moving the artifact that has the path."""
+"""Makes way for an upload to a path that must not be written, by moving the logged model that has the path."""
 
 from __future__ import annotations
 
-from posixpath import dirname
-
 from synod.console.artifacts.root import ArtifactRoot
-from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.model_moves import LoggedModelMove, finish_move
 from synod.console.mlflow.moved_paths import CurrentPath
-from synod.console.mlflow.source_versions import SourceVersions
-from synod.console.mlflow.version_copies import VersionMove, parse_group
+from synod.console.mlflow.version_copies import parse_group
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model.errors import WrongState
-from synod.metadata.objects.file_registry import MANIFEST
-from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.manifests import find_references, require_mutable
 
@@ -23,25 +17,20 @@ class PathBlocked(WrongState):
 
 
 async def move_owner(root: ArtifactRoot, store: MlflowStore, blocked: CurrentPath, revision: int) -> str | None:
-    """Move the logged model or the versions that have a path at a revision.
+    """Move the logged model that has a path at a revision.
 
-    Returns the new directory; empty if they have changed since, and None if nothing can move. Raises `WrongState` if a
-    protected version has the path.
+    Returns the new directory; empty if the model has changed since, and None if nothing can move. Raises `WrongState`
+    if a protected version has the path.
+
+    A version alone moves only for an upload to its run, which is repeated until all versions have it. Versions may
+    overlap, so their old paths cannot lead to one of them, and no logging call writes to those.
     """
     if blocked.moving is not None:
         await finish_move(root, store, blocked.moving)
         return ""
+    if blocked.model is None:
+        return None
     backend, file = store.metadata.backend, parse_group(root.uri_of(blocked.path))
     reading = TransactionBuilder(backend.db, reading=True, revision=revision)
-    holders = await require_mutable(backend, reading, file, await find_references(backend, reading, file))
-    if blocked.model is not None:
-        return await LoggedModelMove(root, store, blocked.model).run()
-    versions = [each.artifact for each in holders if each.artifact.asset and MANIFEST in each.artifact.custom]
-    versions.sort(key=lambda each: len(each.uri))  # the outermost takes the others along
-    scope = ArtifactScope(root, backend, revision)
-    if not versions or not await scope.allows_sharing(root.path_of(versions[0].uri) or ""):
-        return None
-    runs = await backend.db.read_ids(backend.keys.edges_of(versions[0].id, EdgeCode.PRODUCERS), revision)
-    sources = await SourceVersions(root, backend, reading, scope).read(run := next(iter(runs), 0))
-    places = [sources.place_of(each) for each in versions]
-    return dirname(await VersionMove(root, store, run, places).run() or "")
+    await require_mutable(backend, reading, file, await find_references(backend, reading, file))
+    return await LoggedModelMove(root, store, blocked.model).run()

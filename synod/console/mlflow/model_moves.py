@@ -100,13 +100,22 @@ class LoggedModelMove:
     async def _copy_files(self) -> None:
         reading = self._begin_reading()
         self._before = await self._read_registrations(reading, self._old)
-        is_deleted = await read_deleted(self._store.metadata, self._root.uri_of(self._top), reading.revision)
-        names = await asyncio.to_thread(self._root.list_files, self._top)
-        names = [name for name in names if f"/{RESERVED_PREFIX}" not in f"/{name}" and not is_deleted(name)]
-        copied = await map_concurrently(self._copy_file, names)
+        copied = await map_concurrently(self._copy_file, await self._list_files(reading))
         self._copies = await self._read_registrations(self._begin_reading(), self._new)
         if not self._copies.keys() >= set(filter(None, copied)):
             raise Overloaded("the copy of a logged model was collected as garbage before the model could move to it")
+
+    async def _list_files(self, txn: TransactionBuilder) -> list[str]:
+        """List the old directory. Only a retirement shows that a file without a registration is being deleted."""
+        keys = self._backend.keys
+        retired = {item.key for item in await txn.get_prefix(keys.retirements_in(self._old))}
+        is_deleted = await read_deleted(self._store.metadata, self._root.uri_of(self._top), txn.revision)
+        return [
+            name
+            for name in await asyncio.to_thread(self._root.list_files, self._top)
+            if f"/{RESERVED_PREFIX}" not in f"/{name}" and not is_deleted(name)
+            if name in self._before or keys.retirement(self._old._replace(inner=name)) not in retired
+        ]
 
     async def _copy_file(self, name: str) -> str | None:
         """Return the name unless the file has gone. It keeps its recorded digest, so damage is still reported."""
@@ -135,9 +144,11 @@ class LoggedModelMove:
         before, copies = [await self._read_registrations(txn, group) for group in (self._old, self._new)]
         if (model.uri, before, copies) != (self._model.uri, self._before, self._copies):
             raise _Outdated
+        if (unregistered := copies.keys() - before.keys()) and not unregistered <= set(await self._list_files(txn)):
+            raise _Outdated
         await self._backend.files.require_available(txn, self._uri)
         await self._backend.writer.replace(txn, model, moved := replace(model, uri=self._uri))
-        write_forwarding(self._backend, txn, self._root.uri_of(self._top) + "/", model.id)  # a restore writes none
+        write_forwarding(self._backend, txn, self._root.uri_of(self._top), model.id)  # a restore writes none
         return await _switch_versions(self._root, self._store, txn, moved, self._top, done=set())
 
     def _begin_reading(self) -> TransactionBuilder:
@@ -187,5 +198,5 @@ async def _switch_versions(
             digest, manifest = await write_manifest(backend, txn, uri, parse_group(uri), files)
             moved = replace(moved, digest=digest, custom=version.custom | {MANIFEST: manifest})
         await switch_version(store, txn, version, moved)
-    write_forwarding(backend, txn, root.uri_of(top) + "/", model.id, "" if switched is None else origin)
+    write_forwarding(backend, txn, root.uri_of(top), model.id, "" if switched is None else origin)
     return switched

@@ -59,7 +59,7 @@ class ProxyPaths:
         return SharedFiles(self._backend, to_location(self._root.uri))
 
     async def resolve(self, path: str) -> CurrentPath:
-        """Return where a path in normal form leads, if the logged model or the version that had it has moved."""
+        """Return where a path in normal form leads, if the logged model that had it has moved."""
         return await resolve_path(self._root, self._backend, path, self._revision)
 
     async def find_place(self, path: str) -> tuple[CurrentPath, bool]:

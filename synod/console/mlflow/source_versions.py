@@ -81,13 +81,6 @@ class SourceVersions:
         places = await self._locate(name, self.mirrored_sources(name))
         return sorted({place.path for place in places if place.version.uri.endswith("/") or not place.inner})
 
-    def place_of(self, version: Artifact) -> VersionPath:
-        """Return the place of all of a version in the root. Its role is empty unless it is one of the run's."""
-        role, own = self._roles.get(version.id, ""), path_of(version)
-        if role and own and own.is_in_run_directory:
-            role = MIRROR_ROLE + (source_in_role(role) or own.inner)
-        return VersionPath(version, role, self._root.path_of(version.uri) or "", "")
-
     async def _locate(self, name: str, sources: Mapping[int, str]) -> list[VersionPath]:
         places = []
         # Not read for update: a transaction has too few conditions for all versions of a long training.

@@ -17,12 +17,10 @@ from replica.client.errors import SynodError
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.file_writes import copy_file
-from synod.console.mlflow.moved_paths import resolve_path, write_forwarding
 from synod.console.mlflow.source_versions import VersionPath
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.files import File
 from synod.metadata import Artifact
-from synod.metadata.assets.file_tree import is_within, relative_name
 from synod.metadata.assets.stored_files import map_in_threads
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.model import DETAILS_PROPERTY
@@ -65,19 +63,16 @@ class VersionMove:
     URI and its manifest, unless the version has changed meanwhile. The others follow it, and so still share its files.
 
     Args:
-        places: with one path. Those whose versions are neither the first one's files nor a directory of those are left
-            alone.
+        places: with one path. Those whose versions have another URI or manifest than the first are left alone.
     """
 
     def __init__(self, root: ArtifactRoot, store: MlflowStore, run: int, places: Sequence[VersionPath]) -> None:
         self._root, self._store, self._backend, self._run = root, store, store.metadata.backend, run
-        self._first, *self._others = places
+        self._first, *others = places
+        self._others = [each for each in others if _have_same_files(each, self._first)]
 
-    async def run(self, upload: str = "") -> str | None:
-        """Return the versions' place for the file at ``upload`` afterwards, or None if the first one has changed.
-
-        Without an upload, the versions move with the files that they have.
-        """
+    async def run(self, upload: str) -> str | None:
+        """Return the versions' place for the file at ``upload`` afterwards, or None if the first one has changed."""
         async with find_move_lock(self._root, self._first.top):
             version = self._first.version
             current = await self._backend.assets.artifacts([version.id], self._backend.db.newest_revision)
@@ -89,27 +84,26 @@ class VersionMove:
             return first.path  # they lie among another store's files, which this one's readers must not get
         directory = VersionDirectory(self._root, await self._backend.files.identity.ensure(), self._run)
         name = first.inner or basename(first.top)
-        uri, is_moved = directory.uri("" if first.version.uri.endswith("/") else name), False
-        others = await asyncio.to_thread(lambda: list(filter(self._can_follow, self._others)))
+        uri, is_moved = directory.uri("" if first.inner else name), False
         try:
             files = await self._copy_files(directory, name, upload)
             is_moved = await db.transact(CHANGE_ACTION, partial(self._move_first, uri, files), reading=True)
         finally:
             if not is_moved:
                 await self._discard(parse_group(uri))
-        for place in others if is_moved else ():
+        for place in self._others if is_moved else ():
             await db.transact(CHANGE_ACTION, partial(self._follow_first, uri, place), reading=True)
         return join(directory.path, name) if is_moved else None
 
     async def _copy_files(self, directory: VersionDirectory, name: str, upload: str) -> list[File]:
         version, top = self._first.version, self._first.top
-        entries = await asyncio.to_thread(self._read_below, version)
+        entries = await asyncio.to_thread(read_files, version, parse_group(self._root.uri_of(top)))
         replaced = next((file for file in entries if file.name == name), to_entry(name, None))
         kept = [file for file in entries if file is not replaced] if self._first.inner else []
 
         def copy_entry(file: File) -> File:
             """An entry keeps its digest, so a file that was damaged or missing is still reported."""
-            origin = join(top, file.name) if version.uri.endswith("/") else top
+            origin = join(top, file.name)
             try:
                 copied = directory.copy(origin, file)
             except NoData:
@@ -118,8 +112,6 @@ class VersionMove:
                 return file
             return file if file.digest else copied
 
-        if not upload:
-            return await map_in_threads(copy_entry, entries)
         return [*await map_in_threads(copy_entry, kept), await asyncio.to_thread(directory.copy, upload, replaced)]
 
     async def _move_first(self, uri: str, files: Sequence[File], txn: TransactionBuilder) -> bool:
@@ -128,35 +120,13 @@ class VersionMove:
         await self._backend.files.require_available(txn, uri)
         digest, manifest = await write_manifest(self._backend, txn, uri, parse_group(uri), files)
         await self._backend.files.register(txn, uri, {MANIFEST: manifest})
-        if (await resolve_path(self._root, self._backend, self._first.top, txn.revision)).path == self._first.top:
-            write_forwarding(self._backend, txn, version.uri, version.id)  # otherwise the old URI is another version's
         await self._switch(txn, self._first, replace(version, uri=uri, digest=digest, custom={MANIFEST: manifest}))
         return True
 
-    def _can_follow(self, place: VersionPath) -> bool:
-        """Return True if a version has exactly the files that the first one has at its path. Blocks."""
-        first = self._first
-        if place.top == first.top:
-            return bool(place.version.custom[MANIFEST] == first.version.custom[MANIFEST])
-        if not (place.version.uri.endswith("/") and is_within(place.top, first.top)):
-            return False
-        return self._read_below(place.version) == self._read_below(first.version, relative_name(place.top, first.top))
-
-    def _read_below(self, version: Artifact, inner: str = "") -> list[File]:
-        """Return the entries of a version's directory, with their names in that. Blocks."""
-        files = read_files(version, parse_group(self._root.uri_of(self._root.path_of(version.uri) or "")))
-        return [replace(file, name=relative_name(file.name, inner)) for file in files if is_within(file.name, inner)]
-
     async def _follow_first(self, uri: str, place: VersionPath, txn: TransactionBuilder) -> None:
-        moved = await self._backend.assets.read_artifact(txn, self._first.version.id)  # it may have got later uploads
-        if moved.uri != uri or not await self._read_unchanged(txn, place):
-            return
-        if inner := relative_name(place.top, self._first.top):
-            files = await asyncio.to_thread(self._read_below, moved, inner)
-            uri = self._root.uri_of(join(self._root.path_of(uri) or "", inner)) + "/"
-            digest, manifest = await write_manifest(self._backend, txn, uri, parse_group(uri), files)
-            moved = replace(moved, uri=uri, digest=digest, custom={MANIFEST: manifest})
-        await self._switch(txn, place, moved)
+        first = await self._backend.assets.read_artifact(txn, self._first.version.id)  # it may have got later uploads
+        if first.uri == uri and await self._read_unchanged(txn, place):
+            await self._switch(txn, place, first)
 
     async def _read_unchanged(self, txn: TransactionBuilder, place: VersionPath) -> Artifact | None:
         """Read a version for update, unless it has changed. Raises `WrongState` if it is protected."""
@@ -172,14 +142,17 @@ class VersionMove:
         await switch_version(
             self._store, txn, before, replace(before, uri=moved.uri, digest=moved.digest, custom=custom)
         )
-        if place.role:
-            await self._backend.writer.link(txn, "output", self._run, before.id, place.role)
+        await self._backend.writer.link(txn, "output", self._run, before.id, place.role)
 
     async def _discard(self, group: FilePath) -> None:
         """Remove the new directory, unless a transaction whose response was lost has given it to the version."""
         with suppress(SynodError, ContentError, OSError):
             if await self._backend.files.abandon(group):
                 await asyncio.to_thread(self._root.delete, group.directory)
+
+
+def _have_same_files(one: VersionPath, other: VersionPath) -> bool:
+    return one.top == other.top and one.version.custom[MANIFEST] == other.version.custom[MANIFEST]
 
 
 async def switch_version(store: MlflowStore, txn: TransactionBuilder, before: Artifact, after: Artifact) -> None:

@@ -11,7 +11,6 @@ import os
 from synod.console.artifacts.digests import run_verification
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.tree import RunTrees, list_sizes
-from synod.console.mlflow.moved_paths import has_forwarding
 from synod.console.mlflow.registry import VersionRequest
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
 from synod.filestore.listing import abbreviate
@@ -51,10 +50,8 @@ async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequ
 async def own_directory(trees: RunTrees, store: MlflowStore, version: Artifact, revision: int) -> str | None:
     """Return the URI of a version's `VERSION_DIRECTORY` if the proxy serves something else at its path."""
     path, own = trees.root.path_of(version.uri), f"{PROXY}{VERSION_DIRECTORY}{version.id}"
-    if path is None or (group := parse_path(f"/{path}")) is None:
+    if path is None or (group := parse_path(f"/{path}")) is None or group.kind != "mlflow":
         return None
-    if group.kind != "mlflow":  # a forwarding may also lie below its path
-        return own if await has_forwarding(store.metadata.backend, group, revision) else None
     if (await ProxyPaths(trees.root, store, revision).resolve(path)).path != path:
         return own
     if lists_files(version) and not version.uri.endswith("/"):

@@ -131,7 +131,8 @@ class VersionImporter:
             return here
         stored = mapping.details_of(here, mapping.VersionDetails) or details
         before, after = (each.storage_location or each.source for each in (stored, details))
-        follows_run = after.startswith("runs:") and files not in {"", here.uri}
+        # A version that has moved to a directory of its own here may have got uploads, and has that as its location.
+        follows_run = before.startswith("runs:") and after.startswith("runs:") and files not in {"", here.uri}
         if follows_run or has_moved(before, after, row["storage_location"] or row["source"]):
             custom = {name: value for name, value in here.custom.items() if name != MANIFEST}
             here = await job.rewrite(here, uri=files, digest="", custom=custom | mapping.details_property(details))

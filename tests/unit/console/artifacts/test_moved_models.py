@@ -228,3 +228,21 @@ async def test_a_native_download_reads_the_new_files_of_a_moved_model(site, mode
     await model.put(site, "MLmodel", b"patched")
     await site.md.gc(grace_s=0)
     assert await site.native((await model.artifact(site)).id) == PATCHED
+
+
+@pytest.mark.parametrize("is_finished", [False, True], ids=["under way", "finished"])
+async def test_an_unregistered_file_that_is_deleted_during_a_move_stays_deleted(site, model, monkeypatch, is_finished):
+    old = (await model.artifact(site)).uri
+    (imported := local_path(old) / "imported").write_bytes(b"imported")
+    copy_files = LoggedModelMove._copy_files
+
+    async def copy_and_delete(move):
+        await copy_files(move)
+        if is_finished:
+            imported.unlink(missing_ok=True)
+        else:
+            await site.md.backend.files.retire(parse_path(old), ["imported"])
+
+    monkeypatch.setattr(LoggedModelMove, "_copy_files", copy_and_delete)
+    await model.put(site, "MLmodel", b"patched")
+    assert await model.files(site) == PATCHED

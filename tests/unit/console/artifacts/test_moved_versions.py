@@ -211,49 +211,6 @@ async def test_a_version_that_the_client_may_not_change_or_copy_is_not_moved(sit
     assert await site.version(version) == MODEL
 
 
-@pytest.mark.parametrize("kind", ["logged", "mixed"])
-async def test_the_old_uri_of_a_moved_version_leads_to_its_files(site, kind):
-    run, version = await blocked_version(site, kind)
-    uri = await site.download_uri(version)
-    await site.put(run, "model/MLmodel", b"patched")
-    await site.md.gc(grace_s=0)
-    await site.file("PUT", f"{uri}/added", b"added")
-    await site.file("DELETE", f"{uri}/data")
-    assert await site.version(version) == await site.proxied(uri) == {"MLmodel": b"patched", "added": b"added"}
-
-
-@pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
-async def test_an_upload_to_a_blocked_download_uri_moves_the_version(site, kind):
-    run, version = await blocked_version(site, kind)
-    copy = await site.register(run, "", "models:/net/1")
-    own = f"/.synod-version-{(await site.md.resolve(version)).id}"
-    uri = own if kind == "uploaded" else await site.download_uri(version)
-    for content in (b"first move", b"patched"):
-        await site.file("PUT", f"{uri}/MLmodel", content)
-        await retire(site, version, "MLmodel")
-    await site.put(run, "model/added", b"added")
-    assert await site.version(version) == await site.version(copy) == PATCHED | {"added": b"added"}
-
-
-@pytest.mark.parametrize("kind", ["native model", "one file"])
-async def test_a_version_that_a_training_has_logged_as_one_file_moves_for_a_direct_upload(site, tmp_path, kind):
-    (file := tmp_path / "net.pt").write_bytes(b"weights")
-    async with site.md.execution("synod.run") as training:
-        await (training.log_model(file, "net") if kind == "native model" else training.log_artifact(file, "net.pt"))
-    version = "net@1" if kind == "native model" else await site.register(training.id, "net.pt")
-    uri = await site.download_uri(version)
-    await retire(site, version, "")
-    await site.file("PUT", f"{uri}/net.pt", b"second")
-    assert await site.version(version) == b"second"
-    assert await site.proxied(uri) == {"net.pt": b"second"}
-
-
-async def test_a_version_that_is_registered_at_the_old_place_of_another_keeps_its_own_files(site):
-    run, version = await blocked_version(site, "logged")
-    await site.file("PUT", f"{await site.download_uri(version)}/MLmodel", b"patched")
-    assert await site.version(await site.register(run, "model")) == MODEL
-
-
 async def test_nested_versions_that_have_lost_all_files_move_apart(site):
     run = await run_with_model(site, "uploaded")
     outer, inner = [await site.register(run, source) for source in ("model", "model/data")]
@@ -263,11 +220,10 @@ async def test_nested_versions_that_have_lost_all_files_move_apart(site):
     assert [await site.version(each) for each in (outer, inner)] == [{"data/weights": b"new"}, {"weights": b"new"}]
 
 
-async def test_an_upload_to_the_directory_of_a_deleted_version_is_refused(site):
+async def test_an_upload_to_the_directory_that_a_version_has_left_is_refused(site):
     run, version = await blocked_version(site, "mixed")
     left = await site.download_uri(version)
     await site.put(run, "model/MLmodel", b"patched")
-    await site.call("DELETE", "model-versions/delete", name="net", version="1")
     before = contents(site.root)
     with pytest.raises(Refused, match="download URI"):
         await site.file("PUT", f"{left}/added", b"added")
@@ -299,26 +255,6 @@ async def test_uploads_at_once_copy_a_version_once(site, monkeypatch):
     assert (await site.version(version), len(copies)) == (MODEL | files, 1)
 
 
-@pytest.mark.parametrize("is_large", [False, True], ids=["inline manifest", "external manifest"])
-@pytest.mark.parametrize("sources", [("model", "model/data"), ("model/data", "model")])
-async def test_nested_versions_all_get_a_direct_upload(site, monkeypatch, sources, is_large):
-    if is_large:
-        monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
-    run = await run_with_model(site, "logged")
-    versions = {source: await site.register(run, source) for source in sources}
-    uri = await site.download_uri(versions["model"])
-    await retire(site, versions["model"], "data/weights")
-    await site.file("PUT", f"{uri}/data/weights", b"new")
-    await site.put(run, "model/data/added", b"added")
-    await site.md.gc(grace_s=0)
-    assert await site.version(versions["model"]) == MODEL | {"data/weights": b"new", "data/added": b"added"}
-    assert await site.version(versions["model/data"]) == {"weights": b"new", "added": b"added"}
-    await site.call("DELETE", "registered-models/delete", name="net")
-    await site.md.delete(run, cascade=True)
-    await site.md.gc(grace_s=0)
-    assert contents(site.root) == []
-
-
 async def test_a_nested_version_keeps_a_file_that_the_outer_one_lacks(site):
     run = await run_with_model(site, "uploaded")
     outer = await site.register(run, "model")
@@ -329,21 +265,21 @@ async def test_a_nested_version_keeps_a_file_that_the_outer_one_lacks(site):
     assert await site.version(inner) == {"weights": b"new", "direct": b"direct"}
 
 
-async def test_a_version_that_encloses_the_old_place_of_another_keeps_its_own_files(site):
+@pytest.mark.parametrize("kind", ["logged", "mixed"])
+async def test_an_upload_to_a_blocked_download_uri_is_refused(site, kind):
+    _, version = await blocked_version(site, kind)
+    before = contents(site.root)
+    with pytest.raises(Refused, match="Use another name"):
+        await site.file("PUT", f"{await site.download_uri(version)}/MLmodel", b"direct")
+    assert (contents(site.root), await site.version(version)) == (before, MODEL)
+
+
+@pytest.mark.parametrize("sources", [("model", "model/data"), ("model/data", "model")])
+async def test_nested_versions_all_get_an_upload_to_their_run(site, sources):
     run = await run_with_model(site, "logged")
-    inner = await site.register(run, "model/data")
-    await retire(site, inner, "weights")
-    await site.file("PUT", f"{await site.download_uri(inner)}/weights", b"new")
-    assert await site.version(await site.register(run, "model")) == MODEL
-
-
-@pytest.mark.parametrize(("source", "name"), [("model", "data/weights"), ("model/data", "weights")])
-async def test_a_later_version_does_not_take_over_the_old_uri_of_another(site, source, name):
-    run, first = await blocked_version(site, "logged")
-    uri = await site.download_uri(first)
-    await site.file("PUT", f"{uri}/MLmodel", b"patched")
-    second = await site.register(run, source)
-    await retire(site, second, name)
-    await site.file("PUT", f"{await site.download_uri(second)}/{name}", b"second")
-    assert (await site.version(second))[name] == b"second"
-    assert await site.proxied(uri) == PATCHED
+    versions = {source: await site.register(run, source) for source in sources}
+    await retire(site, versions["model"], "data/weights")
+    await site.put(run, "model/data/weights", b"new")
+    await site.md.gc(grace_s=0)
+    assert await site.version(versions["model"]) == MODEL | {"data/weights": b"new"}
+    assert await site.version(versions["model/data"]) == {"weights": b"new"}

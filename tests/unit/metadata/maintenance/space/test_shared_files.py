@@ -244,19 +244,15 @@ async def test_mlflows_proxy_neither_replaces_nor_deletes_a_shared_file(stores, 
 
 @pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
 @pytest.mark.parametrize(("writer", "reader"), [("original", "copy"), ("copy", "original")])
-@pytest.mark.parametrize("is_direct", [False, True], ids=["through the run", "direct"])
-async def test_a_shared_version_gets_an_upload_only_in_the_store_that_receives_it(
-    stores, writer, reader, kind, *, is_direct, caplog
-):
+async def test_a_shared_version_gets_an_upload_only_in_the_store_that_receives_it(stores, writer, reader, kind, caplog):
     async with stores.site("original") as site:
         run = await run_with_model(site, kind)
         version = await site.register(run, "model")
     await stores.copy("original", "copy")
     later = {"added": b"added", "MLmodel": b"replaced", "added after the move": b"added"}
     async with stores.site(writer) as site:
-        if is_direct:
+        with pytest.raises(Refused, match="may need it"):
             await site.file("PUT", f"/.synod-version-{(await site.md.resolve(version)).id}/MLmodel", b"direct")
-            assert await site.version(version) == MODEL | {"MLmodel": b"direct"}
         for name, content in later.items():
             await site.put(run, f"model/{name}", content)
         assert await site.tree(run, "model") == await site.version(version) == MODEL | later

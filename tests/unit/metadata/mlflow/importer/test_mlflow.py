@@ -8,8 +8,10 @@ from collections import Counter
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from replica.client.errors import Unavailable
+from synod.console.mlflow.version_copies import switch_version
 from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow.api import MlflowError, MlflowStore
 from synod.metadata.mlflow.importer.pipeline import import_mlflow, read_mlflow
@@ -221,6 +223,21 @@ async def test_a_source_in_a_run_that_names_a_logged_model_has_that_models_files
     source = f"UPDATE model_versions SET source = 'runs:/{FIRST}/net', storage_location = NULL WHERE version = 3;"
     await bring(store, database(tmp_path / "db", MORE + source))
     assert (await store.metadata.resolve("iris-model@3")).uri.endswith(f"/1/models/{MODEL}/artifacts/")
+
+
+async def test_a_version_that_has_moved_here_keeps_its_directory_when_the_import_is_repeated(store, tmp_path):
+    source = f"UPDATE model_versions SET source = 'runs:/{FIRST}/net', storage_location = NULL WHERE version = 3;"
+    place = database(tmp_path / "db", MORE + source)
+    await bring(store, place)
+    version, moved = await store.metadata.resolve("iris-model@3"), f"mlflow-artifacts:/stores/s/1/m-{'0' * 32}/model/"
+
+    async def move(txn):
+        before = await store.metadata.backend.assets.read_artifact(txn, version.id)
+        await switch_version(store, txn, before, replace(before, uri=moved))
+
+    await store.metadata.backend.db.transact("move", move, reading=True)
+    await bring(store, place)
+    assert (await store.metadata.resolve("iris-model@3")).uri == moved
 
 
 async def test_artifacts_that_are_not_found_keep_their_uri_and_are_reported(store, tmp_path):
