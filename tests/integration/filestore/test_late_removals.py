@@ -3,56 +3,30 @@
 import asyncio
 import threading
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
-import httpx
 import pytest
 
-from replica.client import connect_async
-from synod.console import Settings, create_app
 from synod.console.mlflow.run_paths import ProxyPaths
 from synod.filestore.remote import find_files
 from synod.filestore.sources import Source
-from synod.metadata import AsyncMetadata
-from synod.metadata.maintenance.check import check
 from synod.metadata.maintenance.space.collector import FileCollector
 from synod.metadata.model.identifiers import external_id_of
 from synod.metadata.objects.file_registry import FileRegistry
 from synod.metadata.runs.lifecycle.run_directories import private_directory
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.transfer.backup.api import backup, restore
+from tests.integration.filestore.bucket_site import API, PROXY, site, to_url
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import eventually
-from tests.unit.console.artifacts.file_layer_support import MODEL, LoggedModel
+
+__all__ = ["site"]
 
 pytestmark = [
     pytest.mark.timeout(600),
     pytest.mark.peers,
     pytest.mark.parametrize("storage", ["s3", "azure"], indirect=True),
 ]
-
-PROXY = "/api/2.0/mlflow-artifacts/artifacts"
-API = "/api/2.0/mlflow"
-
-
-@pytest.fixture
-async def site(storage):
-    store = connect_async("memory:")
-    app = create_app(Settings(endpoints="memory:", artifacts=storage.url), connect=lambda *_, **__: store)
-    async with (
-        app.router.lifespan_context(app),
-        httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as http,
-    ):
-        info = (await http.post(f"{API}/runs/create", json={"experiment_id": "0"})).json()["run"]["info"]
-        md = AsyncMetadata(store)
-        run, url = await md.by_external_id(info["run_id"]), _to_url(info["artifact_uri"])
-        yield SimpleNamespace(http=http, md=md, run=run, url=url, server=storage.server)
-        assert not (await check(store)).faults
-
-
-def _to_url(uri):
-    return f"{PROXY}/{uri.removeprefix('mlflow-artifacts:/')}"
 
 
 @asynccontextmanager
@@ -110,7 +84,7 @@ async def test_an_upload_to_the_same_name_stays(site, monkeypatch, is_resent):
 
 async def test_an_upload_to_a_removed_file_of_a_deleted_model_is_refused(site, monkeypatch):
     info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
-    url = f"{_to_url(info['artifact_uri'])}/MLmodel"
+    url = f"{to_url(info['artifact_uri'])}/MLmodel"
     (await site.http.put(url, content=b"first")).raise_for_status()
     async with late_delete(
         site, monkeypatch, await site.md.by_external_id(external_id_of(info["model_id"])), is_resent=True
@@ -175,7 +149,7 @@ async def test_the_reads_of_an_upload_grow_with_the_logarithm_of_the_earlier_del
 @pytest.mark.parametrize("is_resent", [False, True], ids=["first attempt", "resent"])
 async def test_a_model_takes_a_deleted_file_again_where_no_request_can_remove_it(site, is_resent):
     info = (await site.http.post(f"{API}/logged-models", json={"experiment_id": "0"})).json()["model"]["info"]
-    url = f"{_to_url(info['artifact_uri'])}/MLmodel"
+    url = f"{to_url(info['artifact_uri'])}/MLmodel"
     (await site.http.put(url, content=b"first")).raise_for_status()
     requests = resend_deletions(site) if is_resent else []
     (await site.http.delete(url)).raise_for_status()
@@ -183,41 +157,6 @@ async def test_a_model_takes_a_deleted_file_again_where_no_request_can_remove_it
     for request in list(requests):
         site.server.service.respond(request)
     assert (await site.http.get(url)).content == b"second"
-
-
-async def test_a_presigned_upload_moves_a_model_before_its_transfer(site, storage, tmp_path):
-    if not storage.url.startswith("s3:"):
-        pytest.skip("presigned URLs need S3")
-    files = FileSite(site.http, site.md, storage.url, tmp_path)
-    model = await LoggedModel.create(files, MODEL)
-    await site.md.backend.files.retire(parse_path((await model.artifact(files)).uri), ["MLmodel"])
-    api, directory = PROXY.removesuffix("/artifacts"), model.uri.removeprefix("mlflow-artifacts:/")
-    begun = (await files.request("POST", f"{api}/mpu/create/{directory}", json={"path": "MLmodel"})).json()
-    async with httpx.AsyncClient() as direct:
-        etag = (await direct.put(begun["credentials"][0]["url"], content=b"patched")).headers["etag"]
-        parts = {"path": "MLmodel", "upload_id": begun["upload_id"], "parts": [{"part_number": 1, "etag": etag}]}
-        await files.request("POST", f"{api}/mpu/complete/{directory}", json=parts)
-        url = (await files.request("GET", f"{api}/presigned/{directory}/MLmodel")).json()["url"]
-        assert (await direct.get(url)).content == b"patched"
-    assert await files.proxied(model.uri) == MODEL | {"MLmodel": b"patched"}
-
-
-async def test_a_presigned_upload_that_a_move_overtakes_fails_and_changes_nothing(site, storage, tmp_path):
-    if not storage.url.startswith("s3:"):
-        pytest.skip("presigned URLs need S3")
-    files = FileSite(site.http, site.md, storage.url, tmp_path)
-    model = await LoggedModel.create(files, MODEL)
-    version = await model.register(files)
-    api, directory = PROXY.removesuffix("/artifacts"), model.uri.removeprefix("mlflow-artifacts:/")
-    begun = (await files.request("POST", f"{api}/mpu/create/{directory}/data", json={"path": "weights"})).json()
-    async with httpx.AsyncClient() as direct:
-        etag = (await direct.put(begun["credentials"][0]["url"], content=b"slow")).headers["etag"]
-    await site.md.backend.files.retire(parse_path((await model.artifact(files)).uri), ["MLmodel"])
-    await model.put(files, "MLmodel", b"patched")
-    parts = {"path": "weights", "upload_id": begun["upload_id"], "parts": [{"part_number": 1, "etag": etag}]}
-    with pytest.raises(Refused, match="404"):
-        await files.request("POST", f"{api}/mpu/complete/{directory}/data", json=parts)
-    assert await files.proxied(model.uri) == await files.version(version) == MODEL | {"MLmodel": b"patched"}
 
 
 async def test_a_frozen_version_in_a_later_directory_refuses_a_deletion(site, monkeypatch, tmp_path):
