@@ -32,12 +32,19 @@ def stat(source: Source) -> Info:
     return dict(source.retry(lambda: system.info(path)))
 
 
-def modified_ms(info: Info) -> int:
-    """Return a file's time under any of the names that fsspec's drivers give it. Without one, the file is new."""
-    for field in ("LastModified", "last_modified", "mtime", "created"):
+def modified_ms(source: Source, info: Info) -> int:
+    """Return when a file of a source's storage was last written. If its driver does not say, the file is new."""
+    for field in ("LastModified", "last_modified", "mtime"):  # "created" may stay when the file is overwritten
         if isinstance(found := info.get(field), datetime | int | float):
             return int(1000 * (found.timestamp() if isinstance(found, datetime) else found))
-    return time.time_ns() // 1_000_000
+    system, _ = source.filesystem()
+
+    def ask_driver() -> int:
+        with suppress(NotImplementedError, FileNotFoundError):
+            return int(1000 * system.modified(info["name"]).timestamp())
+        return time.time_ns() // 1_000_000
+
+    return source.retry(ask_driver)
 
 
 def require_bucket(source: Source) -> None:

@@ -47,7 +47,7 @@ def reuse_file(stored: Source, target: Source, file: File, *, verified_ms: int =
 
 def _is_intact_object(stored: Source, file: File, verified_ms: int) -> bool:
     info = stat(stored)
-    written_ms = modified_ms(info)
+    written_ms = modified_ms(stored, info)
     if written_ms % 1000 == 0:  # S3 rounds its times down to whole seconds
         written_ms += 999
     return info["size"] == file.size and (written_ms <= verified_ms or matches(stored, file))

@@ -49,7 +49,7 @@ class StoredDirectory:
             return dict(_walk(self._path))
         listing = remote.find_files(self._root.child(self._directory), confirm=confirm)
         return {
-            name: StoredFile(int(info.get("size") or 0), remote.modified_ms(info))
+            name: StoredFile(int(info.get("size") or 0), remote.modified_ms(self._root, info))
             for name, info in listing.items()
             if info["type"] == "file"
         }

@@ -180,7 +180,7 @@ def test_an_overwritten_object_is_noticed_although_its_time_has_whole_seconds(md
     source, bucket = make(tmp_path / "s", {"a.bin": b"right"}), fsspec.filesystem("memory")
     first = publish(md, source)
     bucket.pipe(f"{first.uri}a.bin", b"wrong")
-    monkeypatch.setattr("synod.filestore.reuse.modified_ms", lambda _: first.create_time_ms // 1000 * 1000)
+    monkeypatch.setattr("synod.filestore.reuse.modified_ms", lambda *_: first.create_time_ms // 1000 * 1000)
     assert bucket.cat(f"{publish(md, source).uri}a.bin") == b"right"
 
 
