@@ -45,6 +45,9 @@ def resolve(uri: str, options: Mapping[str, Any], *, literal: bool) -> tuple[Any
     """
     import fsspec
 
+    from synod.filestore.io_loop import postpone_loop_stop
+
+    postpone_loop_stop()
     parts = _URI.fullmatch(uri)
     is_versioned = not literal and _OBJECT_VERSION.fullmatch(uri) and not _MANAGED_DIRECTORY.search(uri)
     if parts is None or parts["scheme"] in _WRAPPERS or is_versioned:
