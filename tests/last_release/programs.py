@@ -282,7 +282,8 @@ def run_program(function):
     logging.getLogger("synod").handlers = [warnings]
     returned = function()
     # Their wording may change, and a slow machine looks like an outage.
-    count = sum(directory.name + "/store" not in record.getMessage() for record in warnings.buffer)
+    messages = [re.sub(r"--endpoints \S+", "", record.getMessage()) for record in warnings.buffer]
+    count = sum(directory.name + "/store" not in message for message in messages)
     with metadata() as md:
         return {"returned": returned, "warnings": count, "stored": describe_store(md)}
 
