@@ -111,7 +111,10 @@ class Source:
                 options["headers"] = {"Accept-Encoding": "identity", **options.get("headers", {})}
                 # Send escapes unchanged: the signature of a signed URL covers them.
                 options.setdefault("encoded", uri.isascii())
-                return fsspec.filesystem("http", **options), quote(uri, _URL_SAFE) if uri.isascii() else uri
+                system = fsspec.filesystem("http", **options)
+                # `retry` has the only retries. Those of fsspec 2027.1 would multiply them, and log a URL's signature.
+                system.retries = 0
+                return system, quote(uri, _URL_SAFE) if uri.isascii() else uri
         except ModuleNotFoundError as error:
             raise MissingLibrary(f"{uri} requires {error.name}: {install_command('data')}") from None
         try:

@@ -173,6 +173,16 @@ def test_transient_failures_are_retried(md, web, served, tmp_path, monkeypatch, 
     assert not web.failures
 
 
+def test_only_one_layer_retries_and_no_log_has_the_signature_of_a_url(web, served, caplog):
+    source = sources.Source(f"{served}?signature=secret")
+    system, path = source.filesystem()
+    web.failures += [503] * 1000
+    with pytest.raises(Unavailable):
+        source.retry(lambda: system.cat_file(path))
+    assert 1000 - len(web.failures) == sources.ATTEMPTS
+    assert "secret" not in caplog.text
+
+
 @pytest.mark.parametrize(
     ("status", "error", "message"),
     [(403, AccessDenied, "denied"), (401, AccessDenied, "denied"), (503, Unavailable, "503"), (404, NoData, "no file")],
