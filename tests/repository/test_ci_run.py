@@ -79,8 +79,9 @@ def test_no_step_runs_after_a_failed_installation(start_ci):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_stops_both_jobs_and_their_output_is_printed(start_ci, tmp_path, number):
-    process = start_ci(HANG="check test-heavy")
-    wait_until(lambda: len(list(tmp_path.glob("*.started"))) == 2, "both jobs run")
+def test_a_signal_stops_all_jobs_and_their_output_is_printed(start_ci, tmp_path, number):
+    first_steps = ["check-newest-types", "test-heavy", "test-make-bench"]
+    process = start_ci(HANG=" ".join(first_steps))
+    wait_until(lambda: len(list(tmp_path.glob("*.started"))) == len(first_steps), "all jobs run")
     os.killpg(process.pid, number)
-    assert finish(process)[:2] == (-number, ["check", "install-all", "test-heavy"])
+    assert finish(process)[:2] == (-number, sorted(["install-all", *first_steps]))
