@@ -30,7 +30,7 @@ MAKE = """
 import os, signal, sys
 signal.signal(signal.SIGINT, signal.SIG_DFL)
 step = sys.argv[-1]
-print("ran", step, *os.environ.get("PYTEST_ARGS", "").split())
+os.write(1, f"ran {step}\\n".encode())  # one write, since two jobs share the output
 if step in os.environ.get("HANG", "").split():
     open(f"{step}.started", "w").close()
     signal.pause()

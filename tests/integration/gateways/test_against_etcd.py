@@ -220,7 +220,13 @@ ROUTES = [
     *((f"election/{name}", NAME | {"lease": 8}) for name in ("campaign", "leader")),
     *((f"election/{name}", {}) for name in ("proclaim", "resign")),
     *((f"maintenance/{name}", {}) for name in ("alarm", "hashkv", "transfer-leadership")),
-    *((f"cluster/member/{name}", {}) for name in ("list", "remove", "update", "promote")),
+    # etcd answers a membership change before its Raft notes it as applied, and meanwhile drops the next one without a
+    # response. A write in between waits for that.
+    *(
+        route
+        for name in ("list", "remove", "update", "promote")
+        for route in ((f"cluster/member/{name}", {}), ("kv/put", KEY))
+    ),
     *((f"auth/{name}", {}) for name in ("authenticate", "user/list", "user/get", "role/list", "role/get")),
     ("auth/user/add", {"name": "u", "password": "p"}),
     ("auth/role/add", {"name": "r"}),
