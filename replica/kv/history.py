@@ -502,13 +502,13 @@ class History:
         self.index_queued_puts()
         cache, pending = self._cache, self._pending
         # Of a key with a large value and nothing pending, the cache has nothing that would spare the lookup.
-        useful = [key for key in keys if key in cache and (key in pending or type(cache[key][0][4]) is bytes)]
+        useful = [key for key in filter(cache.__contains__, keys) if key in pending or type(cache[key][0][4]) is bytes]
         known = {key: version for key in useful if (version := self._cached(key, revision))}
         wanted = [key for key in keys if key not in known] if known else keys
         found = self._store.seek_many(HISTORY, record_keys(wanted, revision), REVISION_BYTES)
         if len(found) < len(wanted):
             keys = keys[: keys.index(wanted[len(found)])]
-        records = [record for record in found if record is not None]
+        records = list(filter(None, found))
         self.meter.records += len(keys)
         self.meter.bytes += sum(map(len, chain.from_iterable(records)))
         versions = [each[-1] if each[-1][0] <= revision else up_to(each, revision) for each in decode_records(records)]
