@@ -13,7 +13,7 @@ from replica.client.errors import Overloaded, SynodError
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.console.artifacts.scope import ArtifactScope
 from synod.console.mlflow.file_writes import copy_file
-from synod.console.mlflow.moved_paths import read_origin, write_forwarding
+from synod.console.mlflow.moved_paths import find_directory, read_origin, write_forwarding
 from synod.console.mlflow.version_copies import find_move_lock, parse_group, switch_version
 from synod.filestore.errors import ContentError, NoData
 from synod.filestore.listing import RESERVED_PREFIX
@@ -28,7 +28,7 @@ from synod.metadata.storage.file_paths import FilePath, upload_directory
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.file_locks import FileLock, UploadTarget
 from synod.metadata.uploads.files import unregister_deleted
-from synod.metadata.uploads.locations import proxied_path
+from synod.metadata.uploads.locations import served_path
 from synod.metadata.uploads.manifests import (
     CHANGE_ACTION,
     find_references,
@@ -53,7 +53,7 @@ class LoggedModelMove:
 
     def __init__(self, root: ArtifactRoot, store: MlflowStore, model: Artifact) -> None:
         self._root, self._store, self._backend, self._model = root, store, store.metadata.backend, model
-        self._top, self._target = root.path_of(model.uri) or "", ""
+        self._top, self._target = find_directory(root, model) or "", ""
         self._old = parse_group(root.uri_of(self._top))
         self._before: dict[str, Registration] = {}
         """The old directory's registrations when the copy began."""
@@ -76,7 +76,7 @@ class LoggedModelMove:
 
     async def _move(self) -> str | None:
         db = self._backend.db
-        if proxied_path(to_logged_info(self._model, {}).artifact_uri) is None:
+        if served_path(to_logged_info(self._model, {}).artifact_uri) is None:
             return None  # its clients read the storage themselves, and would stay with the old files
         if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(self._top):
             return None  # it lies among another store's files, which this one's readers must not get

@@ -15,12 +15,19 @@ OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
 """Locations that MLflow and fsspec spell alike."""
 
 _PROXY: Final = re.compile(r"mlflow-artifacts:(?://[^/]*)?/*", re.IGNORECASE)
+_PROXY_URL: Final = re.compile(r"https?://[^?#]*?/api/2\.0/mlflow-artifacts/artifacts/+([^?#]*)", re.IGNORECASE)
 
 
 def proxied_path(uri: str) -> str | None:
     """Return the path under the artifact root that a URI names, or None if it does not use the proxy."""
     match = _PROXY.match(uri)
     return None if match is None else unquote(uri[match.end() :]).rstrip("/")
+
+
+def served_path(uri: str) -> str | None:
+    """Like `proxied_path`, and also for the HTTP URL of a proxy, which may be another server's."""
+    match = _PROXY_URL.fullmatch(uri)
+    return proxied_path(uri) if match is None else unquote(match[1]).rstrip("/")
 
 
 def proxied_uri(path: str) -> str:
