@@ -79,4 +79,5 @@ class ApiClients:
             store = self._stores[caller] = MlflowStore(caller.metadata, self._root.uri)
         is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
         store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
+        store.logged_models.is_root_shared = self._root.shared
         return await caller.serve(partial(handle, store), may_write=request.method not in SAFE_METHODS)

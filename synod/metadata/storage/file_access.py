@@ -81,6 +81,12 @@ class StoreAccess:
             return True
         return not self.is_team and parse_path(f"/{path}") is not None
 
+    def may_upload(self, path: str, *, is_root_shared: bool) -> bool:
+        """Return True if all writers of the store may use a new directory of MLflow's at a path in the root."""
+        if is_root_shared or path.partition("/")[0].casefold() == STORES:
+            return path.startswith(f"{STORES}/{self._tag}")
+        return not self._has_other_tag(f"/{path}")
+
     def may_read(self, file: Source, root: str) -> bool:
         """Return True if a file or directory may be read whatever it holds. See also `ForeignFileFinder`."""
         if self.is_foreign(file):

@@ -1,13 +1,14 @@
 """A team's files in a shared artifact root: what it has imported, and its uploads to its native runs."""
 
 import pytest
+from msgspec.structs import replace
 
 from replica.access.passwords import password_token
 from replica.client import connect_async
 from synod.console.auth.rights import request_rights
 from synod.metadata import AsyncMetadata
 from synod.metadata.mlflow.api import MlflowStore
-from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.storage.file_paths import confined_directory, parse_path
 from tests.integration.access.support import add_user, authorization, console_client
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes
@@ -109,6 +110,54 @@ async def test_a_teams_logged_model_moves_within_its_own_directories(team):
     await model.put(team, "MLmodel", b"patched")
     downloaded = await team.proxied(await team.download_uri(version))
     assert await model.files(team) == await team.native(version) == downloaded == files | {"MLmodel": b"patched"}
+
+
+async def test_a_team_logs_a_model_wherever_its_experiments_location_points(team):
+    for path in ("imported/1", confined_directory("b/")):
+        created = await team.call(
+            "POST", "experiments/create", name=path, artifact_location=f"mlflow-artifacts:/{path}"
+        )
+        model = await LoggedModel.create(team, {"MLmodel": b"first"}, **created)
+        assert await model.files(team) == {"MLmodel": b"first"}
+
+
+@pytest.fixture
+async def administrator(team, tmp_path):
+    """The same store, through a console that does not know that the root is shared."""
+    async with console_client(team.address, team.root, prefix="a/") as http:
+        http.headers.update(authorization(password_token("root", "secret")))
+        yield FileSite(http, team.md, team.root, tmp_path / "administrator")
+
+
+async def test_a_new_model_stays_out_of_another_stores_directory_and_so_can_move(administrator):
+    site, other = administrator, confined_directory("b/")
+    for path in (f"{other}1", f"nested/{other}1", confined_directory("a/")):
+        created = await site.call(
+            "POST", "experiments/create", name=path, artifact_location=f"mlflow-artifacts:/{path}"
+        )
+        model = await LoggedModel.create(site, {"MLmodel": b"first", "weights": b"first"}, **created)
+        await site.md.backend.files.retire(parse_path((await model.artifact(site)).uri), ["MLmodel"])
+        await model.put(site, "MLmodel", b"patched")
+        assert await model.files(site) == {"MLmodel": b"patched", "weights": b"first"}
+        assert not (site.root / path / "models").exists()
+
+
+async def test_an_administrators_upload_does_not_copy_another_stores_files_to_a_team(administrator, team):
+    secret = team.root / confined_directory("b/") / f"1/models/m-{'a' * 32}/artifacts/weights"
+    secret.parent.mkdir(parents=True)
+    secret.write_bytes(b"secret")
+    model = await LoggedModel.create(team, {})
+    backend, before = team.md.backend, await model.artifact(team)
+
+    async def point_at_secret(txn):  # as any writer of the store can
+        await backend.writer.replace(txn, before, replace(before, uri=f"{secret.parent.as_uri()}/"))
+
+    await backend.db.transact(None, point_at_secret, reading=True)
+    await backend.files.retire(parse_path(secret.as_uri()), ["MLmodel"])
+    for site, refusal in ((team, "403"), (administrator, "was not stored")):
+        with pytest.raises(Refused, match=refusal):
+            await model.put(site, "MLmodel", b"patched")
+    assert contents(team.root) == [b"secret"]
 
 
 async def test_a_reader_cannot_make_the_console_copy_files(team):

@@ -70,8 +70,8 @@ class LoggedModel(NamedTuple):
     uri: str
 
     @classmethod
-    async def create(cls, site, files):
-        info = (await site.call("POST", "logged-models", experiment_id="0"))["model"]["info"]
+    async def create(cls, site, files, experiment_id="0"):
+        info = (await site.call("POST", "logged-models", experiment_id=experiment_id))["model"]["info"]
         model = cls(info["model_id"], info["artifact_uri"])
         for name, content in files.items():
             await model.put(site, name, content)

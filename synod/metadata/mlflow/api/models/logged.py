@@ -35,7 +35,7 @@ from synod.metadata.model import (
 )
 from synod.metadata.model.errors import NotFound, WrongState
 from synod.metadata.model.homes import find_other_home
-from synod.metadata.model.identifiers import MODEL_PREFIX, mlflow_home_id
+from synod.metadata.model.identifiers import MODEL_PREFIX, mlflow_experiment_id, mlflow_home_id
 from synod.metadata.model.redaction import without_url_secrets
 from synod.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from synod.metadata.objects.properties import validate_name
@@ -43,9 +43,11 @@ from synod.metadata.objects.spellings import parse_param, spelling_of
 from synod.metadata.objects.tags import split_tags
 from synod.metadata.runs.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
 from synod.metadata.storage.batching import map_concurrently
+from synod.metadata.storage.file_access import StoreAccess
+from synod.metadata.storage.file_paths import confined_directory, parse_path
 from synod.metadata.storage.keys import EdgeCode
 from synod.metadata.storage.transaction import TransactionBuilder
-from synod.metadata.uploads.locations import Locations
+from synod.metadata.uploads.locations import Locations, proxied_path, proxied_uri
 
 NAME_CHARACTERS_MAX: Final = 500
 
@@ -63,6 +65,8 @@ class LoggedModelStore:
         self._experiments = experiments
         self._locations = locations
         self._runs = runs
+        self.is_root_shared = False
+        """Whether stores under other key prefixes use the artifact root too."""
 
     async def create(
         self,
@@ -89,9 +93,7 @@ class LoggedModelStore:
         async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:
             experiment = await self._choose_experiment(txn, experiment, source_run_id)
             details = LoggedDetails(
-                artifact_uri=artifact_uri_in(
-                    require_active(experiment), f"models/{model_id}/artifacts", self._experiments.directory
-                ),
+                artifact_uri=self._choose_uri(require_active(experiment), model_id),
                 model_type=model_type,
                 source_run_id=source_run_id,
             )
@@ -114,6 +116,18 @@ class LoggedModelStore:
         for batch in other_params:
             await self.write_params(created.id, batch)
         return (await self.describe([created], self._db.newest_revision))[0]
+
+    def _choose_uri(self, experiment: Context, model_id: str) -> str:
+        """Return a new model's URI: in its experiment's location, unless the proxy might refuse uploads there."""
+        name, prefix = f"models/{model_id}/artifacts", self._backend.keys.prefix.decode()
+        uri = artifact_uri_in(experiment, name, self._experiments.directory)
+        if (path := proxied_path(uri)) is None:
+            return uri
+        group = parse_path(f"/{path}")
+        is_movable = group is None or not (group.inner or parse_path(group.root))
+        if is_movable and StoreAccess(prefix).may_upload(path, is_root_shared=self.is_root_shared):
+            return uri
+        return proxied_uri(f"{confined_directory(prefix)}{mlflow_experiment_id(experiment)}/{name}")
 
     async def _choose_experiment(self, txn: TransactionBuilder, named: Context, run_id: str) -> Context:
         """Return the experiment for a run's new model. A client may still name a ``default`` that has spared it."""
