@@ -14,9 +14,11 @@ from typing import Any, Final
 from fsspec.asyn import sync
 
 from synod.filestore.errors import ContentError, NoData
-from synod.filestore.s3 import PARTS_MAX
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.s3 import PARTS_MAX, REQUESTS_PER_TRANSFER
 from synod.filestore.sources import Source
 from synod.metadata.model.errors import InvalidValue
+from synod.metadata.storage.file_paths import hash_path
 
 PART_BYTES: Final = 8 << 20
 """Small, because a client that has sent its last byte waits in silence for the parts in flight."""
@@ -32,6 +34,14 @@ PARTS_PER_DOUBLING: Final = 1500
 UPLOAD_URL_LIFETIME_S: Final = 12 * 3600
 DOWNLOAD_URL_LIFETIME_S: Final = 900
 """MLflow's client renews the URL of a download, but not those of an upload."""
+
+STAGING_PREFIX: Final = f"{RESERVED_PREFIX}upload-"
+"""Begins the name of a file at the top of the root that is yet to be copied to its path. No client can name it."""
+
+COPY_PART_BYTES: Final = 64 << 20
+
+_ORIGIN: Final = "synod-staged"
+"""The user metadata by which a copy names its staged file."""
 
 ABANDONED_AFTER_S: Final = 7 * 86400
 SWEEP_INTERVAL_S: Final = 3600
@@ -65,6 +75,7 @@ class S3Transfers:
             self._swept_at = time.monotonic()
             try:
                 self._abort_abandoned()
+                self._remove_abandoned()
             except ContentError as error:
                 _LOG.warning("abandoned multipart uploads were not removed: %s", error)
         return str(self._call("create_multipart_upload", Key=self._prefix + path)["UploadId"])
@@ -85,6 +96,50 @@ class S3Transfers:
         """Remove the parts of an upload, if it is still in progress."""
         with suppress(NoData):
             self._call("abort_multipart_upload", Key=self._prefix + path, UploadId=upload)
+
+    @staticmethod
+    def staging_path(identity: str) -> str:
+        """Return the path at which the upload that a string identifies is staged."""
+        return STAGING_PREFIX + hash_path(identity).decode()
+
+    def complete_staged(self, staged: str, upload: str, etags: Sequence[str], path: str) -> None:
+        """Complete an upload to a staging path, and copy the file within S3. A repeated call does only what is left."""
+        with suppress(NoData):
+            if self._call("head_object", Key=self._prefix + path).get("Metadata", {}).get(_ORIGIN) == staged:
+                return
+        with suppress(NoData):
+            self.complete(staged, upload, etags)
+        self._copy(staged, path, self._call("head_object", Key=self._prefix + staged)["ContentLength"])
+
+    def remove_staged(self, staged: str) -> None:
+        """Remove a staged file, or leave it to a later sweep."""
+        try:
+            with suppress(NoData):
+                self._call("delete_object", Key=self._prefix + staged)
+        except ContentError as error:
+            _LOG.warning("the staged file %r was not removed: %s", staged, error)
+
+    def _copy(self, staged: str, path: str, size: int) -> None:
+        key, metadata = self._prefix + path, {_ORIGIN: staged}
+        source = {"Bucket": self._bucket, "Key": self._prefix + staged}
+        if size <= (part_bytes := max(COPY_PART_BYTES, -(-size // PARTS_MAX))):
+            self._call("copy_object", Key=key, CopySource=source, Metadata=metadata, MetadataDirective="REPLACE")
+            return
+        upload = self._call("create_multipart_upload", Key=key, Metadata=metadata)["UploadId"]
+
+        def copy_part(start: int) -> str:
+            span = f"bytes={start}-{min(start + part_bytes, size) - 1}"
+            part = {"Key": key, "UploadId": upload, "PartNumber": start // part_bytes + 1}
+            copied = self._call("upload_part_copy", CopySource=source, CopySourceRange=span, **part)
+            return str(copied["CopyPartResult"]["ETag"])
+
+        try:
+            with ThreadPoolExecutor(REQUESTS_PER_TRANSFER) as copiers:
+                self.complete(path, upload, list(copiers.map(copy_part, range(0, size, part_bytes))))
+        except Exception:
+            with suppress(ContentError):
+                self.abort(path, upload)
+            raise
 
     def begin_presigned(self, path: str, parts: int) -> tuple[str, list[str]]:
         """Start a multipart upload, and return its id and a URL for each part."""
@@ -113,6 +168,12 @@ class S3Transfers:
                 times = [part["LastModified"] for part in parts]
             if times and time.time() - max(times).timestamp() > ABANDONED_AFTER_S:
                 self.abort(upload["Key"].removeprefix(self._prefix), upload["UploadId"])
+
+    def _remove_abandoned(self) -> None:
+        """Remove the staged files whose console was killed before it had copied them."""
+        for file in self._call("list_objects_v2", Prefix=self._prefix + STAGING_PREFIX).get("Contents", ()):
+            if time.time() - file["LastModified"].timestamp() > ABANDONED_AFTER_S:
+                self.remove_staged(file["Key"].removeprefix(self._prefix))
 
     @cached_property
     def _regional_system(self) -> Any:

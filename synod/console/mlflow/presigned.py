@@ -2,12 +2,18 @@
 
 The console keeps nothing between the calls of an upload, so each may reach another console. Each is authorized for its
 path, and S3 accepts an upload's id only with the key that it was created for.
+
+A logged model may move during the transfer. S3 completes an upload only at that key, which must then not be written.
+So its files go to a staging path, and S3 copies them to where the model is at the end. The upload's id then begins with
+a nonce. The staging path is a hash of that and the authorized path, so a client cannot choose it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ntpath
+import secrets
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -26,6 +32,8 @@ if TYPE_CHECKING:
 
 UNSUPPORTED: Final = "Multipart upload is not supported for the current artifact repository: presigned URLs need S3."
 """MLflow 2's client falls back to a plain upload only if the message starts with the words before the colon."""
+
+_NONCE_END: Final = ":staged:"
 
 
 class _Part(msgspec.Struct, frozen=True):
@@ -68,25 +76,34 @@ class PresignedTransfers:
         )
 
     async def _create(self, store: MlflowStore, request: _Upload) -> object:
-        path = await self._authorize(store, request)
+        pending = self._proxy.uploads.begin(store, request.target)
+        path, start = await pending.check(), ""
+        if pending.may_move:
+            nonce = secrets.token_hex(16)
+            path, start = self._staging_path(store, request, nonce), nonce + _NONCE_END
         upload, urls = await asyncio.to_thread(self._s3.begin_presigned, path, request.num_parts)
         credentials = [{"url": url, "part_number": number, "headers": {}} for number, url in enumerate(urls, 1)]
-        return {"upload_id": upload, "credentials": credentials}
+        return {"upload_id": start + upload, "credentials": credentials}
 
     async def _complete(self, store: MlflowStore, request: _Upload) -> None:
-        upload, parts = (
-            require("upload_id", request.upload_id),
-            sorted(request.parts, key=lambda part: part.part_number),
-        )
+        staged, upload = self._parse_id(store, request)
+        parts = sorted(request.parts, key=lambda part: part.part_number)
         if not parts or any(part.part_number != number for number, part in enumerate(parts, 1)):
             raise invalid("The parts must be numbered from 1, without gaps. The file was not stored.")
         etags = [part.etag for part in parts]
         pending = self._proxy.uploads.begin(store, request.target)
-        await pending.replace(lambda stored: self._s3.complete(stored, upload, etags), DIGEST_WAIT_S)
+        if staged:
+            await pending.replace(partial(self._s3.complete_staged, staged, upload, etags), DIGEST_WAIT_S)
+            await asyncio.to_thread(self._s3.remove_staged, staged)  # after an error, the client's retry needs it
+        else:
+            await pending.replace(lambda stored: self._s3.complete(stored, upload, etags), DIGEST_WAIT_S)
 
     async def _abort(self, store: MlflowStore, request: _Upload) -> None:
-        path = await self._authorize(store, request)
-        await asyncio.to_thread(self._s3.abort, path, require("upload_id", request.upload_id))
+        path = await self._proxy.uploads.begin(store, request.target).check()
+        staged, upload = self._parse_id(store, request)
+        await asyncio.to_thread(self._s3.abort, staged or path, upload)
+        if staged:
+            await asyncio.to_thread(self._s3.remove_staged, staged)
 
     async def _download(self, store: MlflowStore, request: _Download) -> object:
         path = await self._proxy.locate(store, request.path)
@@ -96,6 +113,10 @@ class PresignedTransfers:
         url = await asyncio.to_thread(self._s3.download_url, path, content_disposition(request.path))
         return {"url": url, "headers": {}, "file_size": entry.size}
 
-    async def _authorize(self, store: MlflowStore, request: _Upload) -> str:
-        """Return where in the root the file goes."""
-        return await self._proxy.uploads.begin(store, request.target).check()
+    def _parse_id(self, store: MlflowStore, request: _Upload) -> tuple[str, str]:
+        """Return an upload's staging path, or an empty string if it has none, and its id in S3."""
+        nonce, _, upload = request.upload_id.rpartition(_NONCE_END)
+        return nonce and self._staging_path(store, request, nonce), require("upload_id", upload)
+
+    def _staging_path(self, store: MlflowStore, request: _Upload, nonce: str) -> str:
+        return self._s3.staging_path(repr((store.metadata.keys.prefix, request.target, nonce)))

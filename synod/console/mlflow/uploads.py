@@ -228,6 +228,11 @@ class Upload:
         self._bypassed: FilePath | None = None
         """Its path in the run's directory, if it goes elsewhere."""
 
+    @property
+    def may_move(self) -> bool:
+        """After `check`, whether the file is a logged model's, whose directory another upload can change."""
+        return self._place.model is not None
+
     async def check(self) -> str:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
         await self._unblock(self._lock.check)
