@@ -105,6 +105,9 @@ class Source:
             if self._web:
                 import aiohttp
 
+                from synod.filestore.io_loop import postpone_loop_stop
+
+                postpone_loop_stop()
                 timeout = aiohttp.ClientTimeout(total=None, sock_connect=SOCKET_TIMEOUT_S, sock_read=SOCKET_TIMEOUT_S)
                 options["client_kwargs"] = {"timeout": timeout, **options.get("client_kwargs", {})}
                 # Otherwise a server may compress the file, and other bytes would arrive than were digested.
