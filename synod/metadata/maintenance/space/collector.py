@@ -73,7 +73,7 @@ class Survey(msgspec.Struct, kw_only=True):
     """Includes the artifacts from before layout 3, which have no reference keys."""
     unregistered: dict[bytes, Garbage] = {}
     live_runs: set[str] = set()
-    """The ids and external ids of the runs that may be uploading."""
+    """The ids and external ids of the runs that may be uploading, or whose uploads may have no artifacts."""
 
 
 class FileCollector:

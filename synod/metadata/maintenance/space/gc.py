@@ -22,6 +22,7 @@ from synod.metadata.maintenance.space.executor import PlanExecutor, Selector
 from synod.metadata.maintenance.space.garbage import Garbage
 from synod.metadata.maintenance.space.planner import Scope
 from synod.metadata.maintenance.space.reports import Deletion, Progress, ignore_progress
+from synod.metadata.maintenance.space.web_locations import find_run_directories, find_url_references
 from synod.metadata.model import (
     ARCHIVED,
     DELETED_PROPERTY,
@@ -271,8 +272,9 @@ class GarbageCollector:
         revision = await db.revision()
         survey, needed, references = Survey(), set(), []
         async for artifact in self._objects(lambda typedef: typedef.kind == "artifact", revision):
-            if reference := reference_of(artifact):
-                references.append((artifact.id, *reference))
+            urls = () if artifact.id in report.deleted else find_url_references(artifact)
+            for reference in filter(None, (reference_of(artifact), *urls)):
+                references.append((artifact.id, reference.group, reference.path))
                 uploads.pop(reference.group, None)
             if path := path_of(artifact):
                 needed.add(keys.registration(path))
@@ -286,11 +288,21 @@ class GarbageCollector:
         for prefix in (keys.registrations, keys.releases):
             async for page in db.scan_prefix(prefix, revision, keys_only=True):
                 groups.update(keys.file_group(item.key) for item in page if item.key not in needed)
+        if groups:
+            survey.live_runs |= await self._find_url_runs(report, revision)
         surveyed = {PARENTS, *groups, *(each.group for each in map(reference_of, deleted) if each)}
         for identity, group, inner in references:
             if group in surveyed:
                 survey.references.setdefault(group, {})[identity] = inner
         return survey, groups
+
+    async def _find_url_runs(self, report: Deletion, revision: int) -> set[str]:
+        """Return the names of the directories of the runs whose artifact URI is a URL."""
+        names: set[str] = set()
+        async for run in self._objects(lambda typedef: typedef.kind == "execution", revision):
+            if isinstance(run, Execution) and run.id not in report.deleted:  # a dry run has left those
+                names.update(find_run_directories(run))
+        return names
 
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, _Upload]:
         """Return every upload in this store's directories of the roots, by its group."""
