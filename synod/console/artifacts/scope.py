@@ -23,6 +23,7 @@ from synod.console.artifacts.tree import FileTree
 from synod.console.auth.rights import request_rights
 from synod.filestore.sources import Source
 from synod.metadata.backend import Backend
+from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from synod.metadata.model.errors import NotFound
 from synod.metadata.model.identifiers import external_id_of, padded_native_id
@@ -30,6 +31,7 @@ from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage.file_access import ForeignFileFinder, NamedFiles, StoreAccess
 from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
 from synod.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
+from synod.metadata.uploads.locations import to_proxied
 
 
 async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str], bool]:
@@ -108,7 +110,9 @@ class ArtifactScope:
         except NotFound:
             return None
         if isinstance(owner, Execution) and owner.external_id == identity:
-            return self._root.path_of(await read_artifact_uri(self._backend, owner, self._revision))
+            return self._root.path_of(to_proxied(await read_artifact_uri(self._backend, owner, self._revision)))
         return (
-            self._root.path_of(owner.uri) if isinstance(owner, Artifact) and owner.type == LOGGED_MODEL_TYPE else None
+            self._root.path_of(served_uri(owner))
+            if isinstance(owner, Artifact) and owner.type == LOGGED_MODEL_TYPE
+            else None
         )

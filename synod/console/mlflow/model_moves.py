@@ -78,13 +78,17 @@ class LoggedModelMove:
         db = self._backend.db
         if served_path(to_logged_info(self._model, {}).artifact_uri) is None:
             return None  # its clients read the storage themselves, and would stay with the old files
-        if not await ArtifactScope(self._root, self._backend, db.newest_revision).allows_sharing(self._top):
+        scope = ArtifactScope(self._root, self._backend, db.newest_revision)
+        self._before = await self._read_registrations(self._begin_reading(), self._old)
+        is_empty = await needs_directory(self._root, scope, self._model)
+        if not is_empty and not await scope.allows_sharing(self._top):
             return None  # it lies among another store's files, which this one's readers must not get
         await finish_move(self._root, self._store, self._model)
         name = f"models/m-{uuid.uuid4().hex}/artifacts"
         self._target = upload_directory(await self._backend.files.identity.ensure(), self._model.id, name)
         try:
-            await self._copy_files()
+            if not is_empty:
+                await self._copy_files()
         except Exception:
             await self._discard()
             raise
@@ -162,6 +166,17 @@ class LoggedModelMove:
         with suppress(SynodError, ContentError, OSError):
             await asyncio.to_thread(self._root.delete, self._target.removesuffix("/artifacts"))
             await unregister_deleted(self._backend, self._new, self._backend.db.newest_revision)
+
+
+async def needs_directory(root: ArtifactRoot, scope: ArtifactScope, model: Artifact) -> bool:
+    """Return True if a logged model at a proxy's HTTP URL has no files yet, and its directory is closed to the store.
+
+    Any other model gets a usable directory when it is created, but such a URL may be another server's.
+    """
+    if model.uri or not (top := find_directory(root, model)):
+        return False
+    is_closed = scope.is_hidden_from_team(top) or not await scope.allows(top, write=True)
+    return is_closed and not await asyncio.to_thread(root.list_files, top)
 
 
 async def finish_move(root: ArtifactRoot, store: MlflowStore, model: Artifact) -> None:

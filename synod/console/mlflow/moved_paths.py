@@ -12,12 +12,11 @@ from typing import NamedTuple
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.metadata import Artifact
 from synod.metadata.backend import Backend
-from synod.metadata.mlflow.api.models.mapping import to_logged_info
+from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, PURGED
 from synod.metadata.model.identifiers import external_id_of
 from synod.metadata.storage.file_paths import FilePath, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
-from synod.metadata.uploads.locations import proxied_uri, served_path
 
 
 class CurrentPath(NamedTuple):
@@ -70,8 +69,7 @@ def find_directory(root: ArtifactRoot, model: Artifact) -> str | None:
     """Return the path of a logged model's directory, if it is one that a move can lead to."""
     if model.type != LOGGED_MODEL_TYPE or model.state == PURGED:
         return None
-    # A model at a proxy's HTTP URL has no URI of its own until it moves. A request for its path shows that it is here.
-    if not (path := root.path_of(model.uri or proxied_uri(served_path(to_logged_info(model, {}).artifact_uri) or ""))):
+    if not (path := root.path_of(served_uri(model))):
         return None
     group = parse_path(f"/{path}")
     return path if group and _is_in_model(group) and not group.inner else None

@@ -26,6 +26,7 @@ from synod.metadata.runs.lifecycle.run_directories import RunDirectory, private_
 from synod.metadata.storage.file_paths import STORE_ID, FilePath, is_pinned, parse_path, to_location
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import registration_keys, upload_id
+from synod.metadata.uploads.locations import to_proxied
 from synod.metadata.uploads.manifests import find_references, is_abandoned, read_registrations
 
 VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
@@ -83,7 +84,7 @@ class ProxyPaths:
             run = await self._store.runs.resolve(match["run"], self._revision)
         except MlflowError:
             return None
-        directory = await read_run_directory(self._backend, run, self._revision)
+        directory = await read_run_directory(self._backend, run, self._revision, to_proxied)
         is_own = self._root.path_of(directory.uri) == match["directory"]
         return RunPath(run.id, directory, match["name"] or "") if is_own else None
 
@@ -93,6 +94,17 @@ class ProxyPaths:
             (run,) = await self._backend.reader.read_stored([int(match[2])], self._revision)
             return (run.id, match[3]) if isinstance(run, Execution) else (0, "")
         return 0, ""
+
+    async def is_same_file(self, earlier: str, stored: str) -> bool:
+        """Return True if two paths of the root are places of the same file of one run or logged model."""
+
+        async def identify(path: str) -> tuple[int, str]:
+            owner = await self.run_of(path)
+            return (owner.run, owner.name) if owner else await self.private_run_of(path)
+
+        if (await self.resolve(earlier)).path == stored:
+            return True
+        return (file := await identify(stored))[0] != 0 and await identify(earlier) == file
 
     async def _match_private(self, path: str) -> re.Match[str] | None:
         match = _PRIVATE_PATH.fullmatch(path)

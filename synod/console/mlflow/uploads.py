@@ -19,7 +19,7 @@ from synod.console.artifacts.tree import RunTrees
 from synod.console.mlflow.blocked_paths import PathBlocked, move_owner
 from synod.console.mlflow.file_writes import HashedFile, copy_file, create_file, write_file
 from synod.console.mlflow.hashing import DigestTasks
-from synod.console.mlflow.model_moves import finish_move
+from synod.console.mlflow.model_moves import finish_move, needs_directory
 from synod.console.mlflow.moved_paths import CurrentPath
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
 from synod.console.mlflow.source_versions import SourceVersions, VersionPath
@@ -341,7 +341,7 @@ class Upload:
         paths = ProxyPaths(self._root, self._store, txn.revision)
         self._place, found = (CurrentPath(self._path), False) if self._is_copy else await paths.find_place(self._path)
         (stored, model, moving), self._chosen_at = self._place, txn.revision
-        if moving is not None:
+        if moving is not None or (model is not None and await needs_directory(self._root, paths.scope, model)):
             raise PathBlocked(f"{self._path!r} was not stored: its logged model is moving")
         if model is not None:
             txn.require_unchanged(self._backend.keys.object(model.id), model.revision)

@@ -24,7 +24,7 @@ from synod.metadata.objects.file_registry import lists_files
 from synod.metadata.storage.file_paths import parse_path
 from synod.metadata.storage.keys import trailing_id, type_prefix
 from synod.metadata.storage.transaction import TransactionBuilder
-from synod.metadata.uploads.locations import proxied_path
+from synod.metadata.uploads.locations import served_path
 from synod.metadata.uploads.manifests import model_type_number, read_files
 
 
@@ -33,7 +33,7 @@ async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequ
     root, revision = trees.root, await store.metadata.revision()
     _, version = await store.registry.reader.find_version(request.name, request.version, revision)
     uri, path = await store.registry.reader.location(version, revision), root.path_of(version.uri)
-    is_served = uri.startswith("runs:/") or proxied_path(uri) is not None
+    is_served = uri.startswith("runs:/") or served_path(uri) is not None
     if path is None or not is_served:
         is_native = DETAILS_PROPERTY not in version.custom or lists_files(version)
         return {"artifact_uri": await asyncio.to_thread(_outside_uri, version, uri) if is_native else uri}

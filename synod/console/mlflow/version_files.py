@@ -34,6 +34,7 @@ from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads
 from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.mlflow.api.errors import invalid
+from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.mlflow.api.models.sources import Source
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
@@ -110,9 +111,9 @@ class _SourceFiles:
             path = check_path(source.proxied_path or "")
         except UnsafeName:
             path = ""
-        if not source.files or parse_path(f"/{path}") is None:
-            return VersionFiles(source.files)  # no upload could find the version, to keep its manifest current
         paths = ProxyPaths(self._root, self._store, txn.revision)
+        if not await self._is_served(txn, paths, source, path):
+            return VersionFiles(source.files)  # no upload could find the version, to keep its manifest current
         if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
             await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
         addressed, (path, model, _) = path, await paths.resolve(path)
@@ -143,9 +144,23 @@ class _SourceFiles:
             found = VersionFiles(uri, storage_location=self._store.locations.to_mlflow(uri), role=role)
         return await self._with_manifest(txn, found, [file for _, file in files.values()])
 
+    async def _is_served(self, txn: TransactionBuilder, paths: ProxyPaths, source: Source, path: str) -> bool:
+        """Return True if a source lies in a file group of this proxy. For an HTTP URL, only an upload shows that."""
+        if parse_path(f"/{path}") is None:
+            return False
+        if source.files:
+            return True
+        path = (await paths.resolve(path)).path
+        if owner := await paths.run_of(path):
+            tree = await self._trees.read(self._backend, owner.run, owner.directory, txn.revision)
+            if any((file := parse_path(layer.uri)) and file.is_in_run_directory for layer, _ in tree.logged):
+                return True
+        group = parse_path(f"/{path}")
+        return group is not None and bool(await txn.get_prefix(self._backend.keys.file_records_of(group.group)[0]))
+
     async def _require_own_model(self, txn: TransactionBuilder, paths: ProxyPaths, model: Artifact) -> None:
         """Require that a logged model stays in a directory of this store, where its version gets its later uploads."""
-        if await paths.find_other_writer(txn, parse_path(model.uri)):
+        if await paths.find_other_writer(txn, parse_path(served_uri(model))):
             raise _MoveNeeded(model)
         txn.require_unchanged(self._backend.keys.object(model.id), model.revision)
 

@@ -35,6 +35,14 @@ def proxied_uri(path: str) -> str:
     return PROXY + re.sub(r"[%?#;\x00-\x1f]", lambda match: quote(match[0]), path)
 
 
+def to_proxied(uri: str) -> str:
+    """Return a proxy's HTTP URL as an ``mlflow-artifacts:`` URI, and any other URI as it is.
+
+    The URL may be another server's. Only a request for its path, or an upload there, shows that it is this one's.
+    """
+    return proxied_uri(served_path(uri) or "") if _PROXY_URL.fullmatch(uri) else uri
+
+
 def has_relative_part(uri: str) -> bool:
     """Return True if a URI has a ``.`` or ``..`` component or a zero byte, however often it is decoded."""
     while (decoded := unquote_plus(uri)) != uri:

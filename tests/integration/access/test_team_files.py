@@ -13,7 +13,7 @@ from tests.integration.access.support import add_user, authorization, console_cl
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes
 from tests.support.space import contents
-from tests.unit.console.artifacts.file_layer_support import LoggedModel
+from tests.unit.console.artifacts.file_layer_support import LoggedModel, create_at_url
 from tests.unit.metadata.mlflow.importer.mlflow_sources import CHILD, MODEL, MORE, bring, database
 
 pytestmark = pytest.mark.heavy
@@ -119,6 +119,20 @@ async def test_a_team_logs_a_model_wherever_its_experiments_location_points(team
         )
         model = await LoggedModel.create(team, {"MLmodel": b"first"}, **created)
         assert await model.files(team) == {"MLmodel": b"first"}
+
+
+@pytest.mark.parametrize("is_shared", [True, False], ids=["in a shared root", "in a root of its own"])
+async def test_a_team_logs_to_an_experiment_at_the_proxys_url(team, tmp_path, is_shared):
+    async with console_client(team.address, team.root, prefix="a/") as http:
+        http.headers.update(team.http.headers)
+        site = team if is_shared else FileSite(http, team.md, team.root, tmp_path / "own")
+        for path in ("web", confined_directory("b/") + "1"):
+            _, uri, model = await create_at_url(site, path)
+            for top in (uri, model.uri):
+                for name in ("first", "second"):
+                    await site.file("PUT", f"{top}/{name}", name.encode())
+                assert await site.proxied(top) == {"first": b"first", "second": b"second"}
+    assert not (team.root / confined_directory("b/")).exists()
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ same one again after a deletion, and every store has the same native ids. The up
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import NamedTuple
 
 from synod.metadata.backend import Backend
@@ -28,13 +29,16 @@ class RunDirectory(NamedTuple):
     """Files in it that have no artifact belong to the run's tree. With a key, they may be those of a deleted run."""
 
 
-async def read_run_directory(backend: Backend, run: Execution, revision: int) -> RunDirectory:
-    """Return the directory of a run's artifact URI."""
+async def read_run_directory(
+    backend: Backend, run: Execution, revision: int, convert: Callable[[str], str] = str
+) -> RunDirectory:
+    """Return the directory of a run's artifact URI, after ``convert`` has been applied to that."""
     db, tag = backend.db, backend.keys.tag(run.id, KEY_TAG)
     if db.has_read(tag, revision):  # as in every upload, which this saves two tasks
         uri, key = await read_artifact_uri(backend, run, revision), await db.get_key(tag, revision)
     else:
         uri, key = await asyncio.gather(read_artifact_uri(backend, run, revision), db.get_key(tag, revision))
+    uri = convert(uri)
     if not uri.startswith(PROXY) or uri.startswith(f"{PROXY}{STORES}/"):
         return RunDirectory(uri, is_exclusive=True, is_layer=True)
     is_random = key is None and run.type == RUN_TYPE and is_external_run_id(run.external_id or "")

@@ -11,7 +11,7 @@ from synod.filestore.sources import local_path
 from synod.metadata import AsyncMetadata
 from synod.metadata.maintenance.check import check
 from tests.support.file_site import FileSite, read_tree
-from tests.support.mlflow_routes import API, api_client
+from tests.support.mlflow_routes import API, FILES, api_client
 
 MODEL = {"MLmodel": b"flavors", "data/weights": b"weights"}
 
@@ -99,3 +99,18 @@ class LoggedModel(NamedTuple):
         source = f"{self.uri}/{name}" if name else f"models:/{self.id}"
         created = await site.call("POST", "model-versions/create", name="net", source=source, model_id=self.id)
         return f"net@{created['model_version']['version']}"
+
+
+async def create_at_url(site, path="web"):
+    """Create a run and a logged model at the proxy's HTTP URL. Returns the run's id and URI, and the model.
+
+    The URIs are spelled as `FileSite` needs them.
+    """
+    url = f"http://console.invalid{FILES}"
+    created = await site.call("POST", "experiments/create", name=path, artifact_location=f"{url}/{path}")
+    run, model = (
+        (await site.call("POST", "runs/create", **created))["run"]["info"],
+        await LoggedModel.create(site, {}, **created),
+    )
+    run_uri, model_uri = ("mlflow-artifacts:" + each.removeprefix(url) for each in (run["artifact_uri"], model.uri))
+    return run["run_id"], run_uri, model._replace(uri=model_uri)

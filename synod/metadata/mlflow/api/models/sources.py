@@ -21,7 +21,7 @@ from synod.metadata.mlflow.api.runs import RunStore
 from synod.metadata.mlflow.api.validation import LOCATION_CHARACTERS_MAX, require, validate_length
 from synod.metadata.model import Artifact
 from synod.metadata.storage.pin_records import PROMPT_SOURCES
-from synod.metadata.uploads.locations import Locations, has_relative_part, is_inside, proxied_path
+from synod.metadata.uploads.locations import Locations, has_relative_part, is_inside, proxied_path, served_path
 
 HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
 """Schemes that name a host to connect to, which MLflow's server refuses too."""
@@ -39,7 +39,10 @@ class Source(NamedTuple):
     run_id: str | None
     model_id: str
     proxied_path: str | None = None
-    """Where in the artifact root MLflow's clients address the files, if they do so through the proxy."""
+    """Where in the artifact root MLflow's clients address the files, if they do so through a proxy.
+
+    Without ``files``, that may be another server's.
+    """
     original: Artifact | None = None
     """The version that this one is a copy of."""
 
@@ -78,7 +81,7 @@ class SourceResolver:
             raise _refuse(uri, "a symbolic link leads out of the artifact root")
         if model_id and not run_id:
             run_id = (await self._logged.info(model_id, revision)).source_run_id
-        return Source(uri, storage, self._locations.to_native(files), run_id, model_id, proxied_path(files))
+        return Source(uri, storage, self._locations.to_native(files), run_id, model_id, served_path(files))
 
     async def _run_files(self, uri: str, path: str, run_id: str, model_id: str, revision: int) -> str:
         """Return the location of a ``runs:`` source: the run's logged model of that name, or else its artifacts."""
