@@ -9,16 +9,15 @@ from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from fsspec.asyn import sync
 
-from synod.filestore.errors import ContentError, NoData
+from synod.filestore.errors import Changed, ContentError, NoData
 from synod.filestore.listing import RESERVED_PREFIX
 from synod.filestore.s3 import PARTS_MAX, REQUESTS_PER_TRANSFER
 from synod.filestore.sources import Source
 from synod.metadata.model.errors import InvalidValue
-from synod.metadata.storage.file_paths import hash_path
 
 PART_BYTES: Final = 8 << 20
 """Small, because a client that has sent its last byte waits in silence for the parts in flight."""
@@ -40,8 +39,8 @@ STAGING_PREFIX: Final = f"{RESERVED_PREFIX}upload-"
 
 COPY_PART_BYTES: Final = 64 << 20
 
-_ORIGIN: Final = "synod-staged"
-"""The user metadata by which a copy names its staged file."""
+_MARK: Final = "synod-upload"
+"""The user metadata that holds `StoredObject.mark`."""
 
 ABANDONED_AFTER_S: Final = 7 * 86400
 SWEEP_INTERVAL_S: Final = 3600
@@ -49,6 +48,19 @@ SWEEP_INTERVAL_S: Final = 3600
 _BAD_PARTS: Final = frozenset({"EntityTooSmall", "InvalidPart", "InvalidPartOrder"})
 
 _LOG: Final = logging.getLogger(__name__)
+
+
+class _Unsupported(ContentError):
+    """The server does not implement a request, or one of its headers."""
+
+
+class StoredObject(NamedTuple):
+    """A file in the bucket."""
+
+    path: str
+    size: int
+    mark: str
+    """Identifies the presigned upload that has written it; empty for any other file."""
 
 
 class S3Transfers:
@@ -69,7 +81,7 @@ class S3Transfers:
         """Write a small file."""
         self._call("put_object", Key=self._prefix + path, Body=content)
 
-    def begin(self, path: str) -> str:
+    def begin(self, path: str, **params: object) -> str:
         """Start a multipart upload, and return its id."""
         if time.monotonic() - self._swept_at >= SWEEP_INTERVAL_S:
             self._swept_at = time.monotonic()
@@ -78,18 +90,22 @@ class S3Transfers:
                 self._remove_abandoned()
             except ContentError as error:
                 _LOG.warning("abandoned multipart uploads were not removed: %s", error)
-        return str(self._call("create_multipart_upload", Key=self._prefix + path)["UploadId"])
+        return str(self._call("create_multipart_upload", Key=self._prefix + path, **params)["UploadId"])
 
     def put_part(self, path: str, upload: str, number: int, content: bytes) -> str:
         """Write a part, and return its ETag."""
         key = self._prefix + path
         return str(self._call("upload_part", Key=key, UploadId=upload, PartNumber=number, Body=content)["ETag"])
 
-    def complete(self, path: str, upload: str, etags: Sequence[str]) -> None:
+    def complete(self, path: str, upload: str, etags: Sequence[str], **conditions: str) -> None:
         """Make the file visible, given the ETag of every part in order."""
         parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
         self._call(
-            "complete_multipart_upload", Key=self._prefix + path, UploadId=upload, MultipartUpload={"Parts": parts}
+            "complete_multipart_upload",
+            Key=self._prefix + path,
+            UploadId=upload,
+            MultipartUpload={"Parts": parts},
+            **conditions,
         )
 
     def abort(self, path: str, upload: str) -> None:
@@ -97,58 +113,75 @@ class S3Transfers:
         with suppress(NoData):
             self._call("abort_multipart_upload", Key=self._prefix + path, UploadId=upload)
 
+    def complete_new(self, path: str, upload: str, etags: Sequence[str]) -> None:
+        """Like `complete`, and raise `Changed` if a file is at the path, where the server can check that."""
+        try:
+            self.complete(path, upload, etags, IfNoneMatch="*")
+        except _Unsupported:
+            self.complete(path, upload, etags)
+
     @staticmethod
-    def staging_path(identity: str) -> str:
-        """Return the path at which the upload that a string identifies is staged."""
-        return STAGING_PREFIX + hash_path(identity).decode()
+    def staging_path(mark: str) -> str:
+        """Return the path at which the upload with a `StoredObject.mark` is staged."""
+        return STAGING_PREFIX + mark
 
-    def complete_staged(self, staged: str, upload: str, etags: Sequence[str], path: str) -> None:
-        """Complete an upload to a staging path, and copy the file within S3. A repeated call does only what is left."""
-        with suppress(NoData):
-            if self._call("head_object", Key=self._prefix + path).get("Metadata", {}).get(_ORIGIN) == staged:
-                return
-        with suppress(NoData):
-            self.complete(staged, upload, etags)
-        self._copy(staged, path, self._call("head_object", Key=self._prefix + staged)["ContentLength"])
+    def head(self, path: str) -> StoredObject | None:
+        """Return the file at a path, or None if there is none."""
+        try:
+            found = self._call("head_object", Key=self._prefix + path)
+        except NoData:
+            return None
+        metadata = {name.lower(): value for name, value in found.get("Metadata", {}).items()}
+        return StoredObject(path, found["ContentLength"], metadata.get(_MARK, ""))
 
-    def remove_staged(self, staged: str) -> None:
-        """Remove a staged file, or leave it to a later sweep."""
+    def remove(self, path: str) -> None:
+        """Remove a file that is no longer needed. A failure does not fail the upload that it belongs to."""
         try:
             with suppress(NoData):
-                self._call("delete_object", Key=self._prefix + staged)
+                self._call("delete_object", Key=self._prefix + path)
         except ContentError as error:
-            _LOG.warning("the staged file %r was not removed: %s", staged, error)
+            _LOG.warning("the temporary file %r was not removed: %s", path, error)
 
-    def _copy(self, staged: str, path: str, size: int) -> None:
-        key, metadata = self._prefix + path, {_ORIGIN: staged}
-        source = {"Bucket": self._bucket, "Key": self._prefix + staged}
-        if size <= (part_bytes := max(COPY_PART_BYTES, -(-size // PARTS_MAX))):
-            self._call("copy_object", Key=key, CopySource=source, Metadata=metadata, MetadataDirective="REPLACE")
+    def copy(self, file: StoredObject, path: str) -> None:
+        """Copy a file within S3, with its mark. Raises `Changed` if it is replaced, and `NoData` if it is removed.
+
+        The source is checked between the parts and their completion, because SeaweedFS rejects the right ETag of a
+        multipart file as a condition of its copy.
+        """
+        key, metadata, size = self._prefix + path, {_MARK: file.mark}, file.size
+        if not size:
+            self._call("put_object", Key=key, Body=b"", Metadata=metadata)
             return
+        source = {"Bucket": self._bucket, "Key": self._prefix + file.path}
+        part_bytes = max(COPY_PART_BYTES, -(-size // PARTS_MAX))
         upload = self._call("create_multipart_upload", Key=key, Metadata=metadata)["UploadId"]
 
         def copy_part(start: int) -> str:
-            span = f"bytes={start}-{min(start + part_bytes, size) - 1}"
             part = {"Key": key, "UploadId": upload, "PartNumber": start // part_bytes + 1}
-            copied = self._call("upload_part_copy", CopySource=source, CopySourceRange=span, **part)
+            if size > part_bytes:  # AWS accepts a range only of a file of more than 5 MB
+                part["CopySourceRange"] = f"bytes={start}-{min(start + part_bytes, size) - 1}"
+            copied = self._call("upload_part_copy", CopySource=source, **part)
             return str(copied["CopyPartResult"]["ETag"])
 
         try:
             with ThreadPoolExecutor(REQUESTS_PER_TRANSFER) as copiers:
-                self.complete(path, upload, list(copiers.map(copy_part, range(0, size, part_bytes))))
+                etags = list(copiers.map(copy_part, range(0, size, part_bytes)))
+            if (current := self.head(file.path)) != file:
+                raise (Changed if current else NoData)(f"{file.path!r} was replaced or removed during its copy")
+            self.complete(path, upload, etags)
         except Exception:
             with suppress(ContentError):
                 self.abort(path, upload)
             raise
 
-    def begin_presigned(self, path: str, parts: int) -> tuple[str, list[str]]:
-        """Start a multipart upload, and return its id and a URL for each part."""
+    def begin_presigned(self, path: str, parts: int, mark: str = "") -> tuple[str, list[str]]:
+        """Start a multipart upload of a file with a `StoredObject.mark`, and return its id and a URL for each part."""
         if not 1 <= parts <= PARTS_MAX:
             raise InvalidValue(
                 f"An upload has 1 to {PARTS_MAX:,} parts, not {parts:,}. "
                 "Nothing was changed: adjust MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE."
             )
-        upload = self.begin(path)
+        upload = self.begin(path, Metadata={_MARK: mark} if mark else {})
         return upload, [
             self._presign("upload_part", path, UPLOAD_URL_LIFETIME_S, UploadId=upload, PartNumber=number)
             for number in range(1, parts + 1)
@@ -173,7 +206,7 @@ class S3Transfers:
         """Remove the staged files whose console was killed before it had copied them."""
         for file in self._call("list_objects_v2", Prefix=self._prefix + STAGING_PREFIX).get("Contents", ()):
             if time.time() - file["LastModified"].timestamp() > ABANDONED_AFTER_S:
-                self.remove_staged(file["Key"].removeprefix(self._prefix))
+                self.remove(file["Key"].removeprefix(self._prefix))
 
     @cached_property
     def _regional_system(self) -> Any:
@@ -204,8 +237,12 @@ class S3Transfers:
                 return self._system.call_s3(method, Bucket=self._bucket, **params)
             except OSError as error:
                 response = getattr(error.__cause__, "response", None) or {}
-                if response.get("Error", {}).get("Code") in _BAD_PARTS:
+                if (code := response.get("Error", {}).get("Code")) in _BAD_PARTS:
                     return error  # no retry can help
+                if code == "PreconditionFailed":
+                    raise Changed(f"another file is at {params.get('Key')!r}") from None
+                if code == "NotImplemented":
+                    raise _Unsupported(f"the server of {self._source.uri} does not implement {method}") from None
                 raise
 
         if isinstance(result := self._source.retry(attempt), OSError):

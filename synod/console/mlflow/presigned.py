@@ -3,29 +3,31 @@
 The console keeps nothing between the calls of an upload, so each may reach another console. Each is authorized for its
 path, and S3 accepts an upload's id only with the key that it was created for.
 
-A logged model may move during the transfer. S3 completes an upload only at that key, which must then not be written.
-So its files go to a staging path, and S3 copies them to where the model is at the end. The upload's id then begins with
-a nonce. The staging path is a hash of that and the authorized path, so a client cannot choose it.
+The id that a client gets has three fields: a nonce, the upload's origin (see `presigned_files`), and its id in S3. The
+upload's mark is a hash of the nonce and the authorized path, so a client cannot choose it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ntpath
+import re
 import secrets
-from functools import partial
 from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, unquote
 
 import msgspec
 
 from synod.console.artifacts.responses import content_disposition
 from synod.console.artifacts.root import ArtifactRoot, check_path, join
 from synod.console.mlflow.endpoint import Endpoint
+from synod.console.mlflow.presigned_files import PresignedFile
 from synod.console.mlflow.proxy import ArtifactProxy
-from synod.console.mlflow.uploads import DIGEST_WAIT_S
+from synod.console.mlflow.run_paths import VERSION_DIRECTORY
 from synod.metadata.mlflow.api.errors import invalid, not_found
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.mlflow.api.validation import require
+from synod.metadata.storage.file_paths import hash_path
 
 if TYPE_CHECKING:
     from synod.console.artifacts.s3 import S3Transfers
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
 UNSUPPORTED: Final = "Multipart upload is not supported for the current artifact repository: presigned URLs need S3."
 """MLflow 2's client falls back to a plain upload only if the message starts with the words before the colon."""
 
-_NONCE_END: Final = ":staged:"
+_UPLOAD_ID: Final = re.compile(r"([0-9a-f]{32}):([^:]*):(.+)", re.DOTALL)
 
 
 class _Part(msgspec.Struct, frozen=True):
@@ -76,34 +78,28 @@ class PresignedTransfers:
         )
 
     async def _create(self, store: MlflowStore, request: _Upload) -> object:
-        pending = self._proxy.uploads.begin(store, request.target)
-        path, start = await pending.check(), ""
-        if pending.may_move:
-            nonce = secrets.token_hex(16)
-            path, start = self._staging_path(store, request, nonce), nonce + _NONCE_END
-        upload, urls = await asyncio.to_thread(self._s3.begin_presigned, path, request.num_parts)
+        path, nonce = await self._proxy.uploads.begin(store, request.target).check(), secrets.token_hex(16)
+        # A version's earlier places are not recorded, so its origin could not be verified.
+        is_staged = (
+            request.target.startswith(VERSION_DIRECTORY) or await asyncio.to_thread(self._s3.head, path) is not None
+        )
+        origin, mark = "" if is_staged else path, _mark_of(store, request, nonce)
+        upload, urls = await asyncio.to_thread(
+            self._s3.begin_presigned, origin or self._s3.staging_path(mark), request.num_parts, mark
+        )
         credentials = [{"url": url, "part_number": number, "headers": {}} for number, url in enumerate(urls, 1)]
-        return {"upload_id": start + upload, "credentials": credentials}
+        return {"upload_id": f"{nonce}:{quote(origin)}:{upload}", "credentials": credentials}
 
     async def _complete(self, store: MlflowStore, request: _Upload) -> None:
-        staged, upload = self._parse_id(store, request)
         parts = sorted(request.parts, key=lambda part: part.part_number)
         if not parts or any(part.part_number != number for number, part in enumerate(parts, 1)):
             raise invalid("The parts must be numbered from 1, without gaps. The file was not stored.")
-        etags = [part.etag for part in parts]
         pending = self._proxy.uploads.begin(store, request.target)
-        if staged:
-            await pending.replace(partial(self._s3.complete_staged, staged, upload, etags), DIGEST_WAIT_S)
-            await asyncio.to_thread(self._s3.remove_staged, staged)  # after an error, the client's retry needs it
-        else:
-            await pending.replace(lambda stored: self._s3.complete(stored, upload, etags), DIGEST_WAIT_S)
+        await self._find_file(store, request).complete(pending, [part.etag for part in parts])
 
     async def _abort(self, store: MlflowStore, request: _Upload) -> None:
         path = await self._proxy.uploads.begin(store, request.target).check()
-        staged, upload = self._parse_id(store, request)
-        await asyncio.to_thread(self._s3.abort, staged or path, upload)
-        if staged:
-            await asyncio.to_thread(self._s3.remove_staged, staged)
+        await self._find_file(store, request).abort(path)
 
     async def _download(self, store: MlflowStore, request: _Download) -> object:
         path = await self._proxy.locate(store, request.path)
@@ -113,10 +109,13 @@ class PresignedTransfers:
         url = await asyncio.to_thread(self._s3.download_url, path, content_disposition(request.path))
         return {"url": url, "headers": {}, "file_size": entry.size}
 
-    def _parse_id(self, store: MlflowStore, request: _Upload) -> tuple[str, str]:
-        """Return an upload's staging path, or an empty string if it has none, and its id in S3."""
-        nonce, _, upload = request.upload_id.rpartition(_NONCE_END)
-        return nonce and self._staging_path(store, request, nonce), require("upload_id", upload)
+    def _find_file(self, store: MlflowStore, request: _Upload) -> PresignedFile:
+        if match := _UPLOAD_ID.fullmatch(require("upload_id", request.upload_id)):
+            mark, origin = _mark_of(store, request, match[1]), check_path(unquote(match[2]))
+            return PresignedFile(self._root, store, mark=mark, origin=origin, upload=match[3])
+        # An earlier release has begun it at the real key, with the id in S3 alone.
+        return PresignedFile(self._root, store, mark=secrets.token_hex(16), origin=None, upload=request.upload_id)
 
-    def _staging_path(self, store: MlflowStore, request: _Upload, nonce: str) -> str:
-        return self._s3.staging_path(repr((store.metadata.keys.prefix, request.target, nonce)))
+
+def _mark_of(store: MlflowStore, request: _Upload, nonce: str) -> str:
+    return hash_path(repr((store.metadata.keys.prefix, request.target, nonce))).decode()

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Muta
 from contextlib import suppress
 from functools import partial
 from posixpath import dirname
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
 from cachetools import LRUCache
@@ -52,6 +52,8 @@ RECENT_RUNS_MAX: Final = 16
 
 UPDATE_ATTEMPTS: Final = 8
 """After that many, an upload whose versions keep changing is told to try again."""
+
+_Prepare: TypeAlias = Callable[[str], Awaitable[None]]
 
 
 class _LastUpload(NamedTuple):
@@ -229,9 +231,9 @@ class Upload:
         """Its path in the run's directory, if it goes elsewhere."""
 
     @property
-    def may_move(self) -> bool:
-        """After `check`, whether the file is a logged model's, whose directory another upload can change."""
-        return self._place.model is not None
+    def stored(self) -> str:
+        """After `check` or `replace`, where in the root the file goes."""
+        return self._stored
 
     async def check(self) -> str:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
@@ -281,13 +283,23 @@ class Upload:
             was_new = registration is not None and registration.version == 1
             self._recent[self._run_file.name] = _LastUpload(self._path, known, was_new)
 
-    async def replace(self, write: Callable[[str], Content | None], wait_s: float | None = DIGEST_WAIT_S) -> None:
-        """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads."""
+    async def replace(
+        self,
+        write: Callable[[str], Content | None],
+        wait_s: float | None = DIGEST_WAIT_S,
+        prepare: _Prepare | None = None,
+    ) -> None:
+        """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads.
+
+        ``prepare`` is awaited with the same path first, also under the file's lock.
+        """
         await self._unblock(self._lock.acquire)
         # A lock that a cancelled request left behind would delay the client's next attempt.
-        await asyncio.shield(self._replace(write, wait_s))
+        await asyncio.shield(self._replace(write, wait_s, prepare))
 
-    async def _replace(self, write: Callable[[str], Content | None], wait_s: float | None) -> None:
+    async def _replace(
+        self, write: Callable[[str], Content | None], wait_s: float | None, prepare: _Prepare | None
+    ) -> None:
         try:
             old_spans = None
             if is_uploaded_spans(self._stored):
@@ -297,6 +309,8 @@ class Upload:
                 if obstacle := await shared.explain(self._stored):
                     raise WrongState(f"{self._stored!r} was not replaced: {obstacle}")
             async with self._lock.renewed():
+                if prepare is not None:
+                    await prepare(self._stored)
                 content = await asyncio.to_thread(write, self._stored)
             is_unread = await self._lock.release(content, is_stored=True)
         except Exception:

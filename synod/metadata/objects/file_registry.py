@@ -145,10 +145,10 @@ class FileRegistry:
         """Like `is_retired`, at a revision and outside a transaction."""
         return await self._db.get_key(self._keys.retirement(path), revision) is not None
 
-    async def retire(self, group: FilePath, names: Iterable[str], *conditions: Compare) -> bool:
+    async def retire(self, group: FilePath, names: Iterable[str], *conditions: Compare, value: bytes = b"") -> bool:
         """Keep uploads from these files of a group. Return False if the conditions have failed."""
         for batch in batched(names, OPERATIONS_MAX - len(conditions)):
-            puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), b"") for name in batch)
+            puts = tuple(Put(self._keys.retirement(group._replace(inner=name)), value) for name in batch)
             response = await self._db.execute(Transaction(conditions, puts))
             assert isinstance(response, Transacted)
             if not response.succeeded:

@@ -1,15 +1,19 @@
-"""Presigned uploads to a logged model that moves to a new directory."""
+"""Presigned uploads whose file gets another place during the transfer."""
 
 import asyncio
 import random
+import threading
+from contextlib import closing
 
 import httpx
 import pytest
 
 from synod.console.artifacts.s3 import S3Transfers
 from synod.metadata.storage.file_paths import parse_path
+from synod.metadata.uploads.file_locks import FileLock
 from tests.integration.filestore.bucket_site import PROXY, site
 from tests.support.file_site import FileSite, Refused
+from tests.support.s3 import BUCKET, s3_client
 from tests.unit.console.artifacts.file_layer_support import MODEL, LoggedModel
 
 __all__ = ["site"]
@@ -46,14 +50,10 @@ def staged(storage):
     return [name for name in storage.files() if name.startswith(".synod-upload")]
 
 
-@pytest.mark.parametrize("is_blocked_first", [True, False], ids=["before its transfer", "after it"])
-async def test_a_presigned_upload_moves_a_model(files, is_blocked_first):
+async def test_a_presigned_upload_moves_a_model_before_its_transfer(files):
     model = await LoggedModel.create(files, MODEL)
-    if is_blocked_first:
-        await block(files, model, "MLmodel")
+    await block(files, model, "MLmodel")
     request = await send(files, model.uri, "MLmodel", b"patched")
-    if not is_blocked_first:
-        await block(files, model, "MLmodel")
     await call(files, "complete", model.uri, request)
     download = await files.request("GET", f"{API}/presigned{model.uri.removeprefix('mlflow-artifacts:')}/MLmodel")
     async with httpx.AsyncClient(trust_env=False, timeout=120) as direct:
@@ -61,14 +61,13 @@ async def test_a_presigned_upload_moves_a_model(files, is_blocked_first):
     assert await files.proxied(model.uri) == MODEL | {"MLmodel": b"patched"}
 
 
-@pytest.mark.parametrize("size", [0, 11 << 20], ids=["copied at once", "copied in parts"])
+@pytest.mark.parametrize("size", [0, 6 << 20], ids=["empty", "copied in parts"])
 async def test_a_presigned_upload_that_a_move_overtakes_reaches_only_the_new_directory(
     files, storage, monkeypatch, size
 ):
     monkeypatch.setattr("synod.console.artifacts.s3.COPY_PART_BYTES", 5 << 20)
     model, content = await LoggedModel.create(files, MODEL), random.Random(1).randbytes(size)
-    version, writes = await model.register(files), []
-    storage.server.refuse = lambda each: writes.append(each.path) if each.method not in {"GET", "HEAD"} else None
+    version = await model.register(files)
     request = await send(files, f"{model.uri}/data", "weights", content)
     await block(files, model, "MLmodel")
     await model.put(files, "MLmodel", b"patched")
@@ -76,8 +75,8 @@ async def test_a_presigned_upload_that_a_move_overtakes_reaches_only_the_new_dir
         await call(files, "complete", f"{model.uri}/data", request)
     expected = {"MLmodel": b"patched", "data/weights": content}
     assert await files.proxied(model.uri) == await files.version(version) == expected
-    assert writes
-    assert [path for path in writes if model.id in path] == staged(storage) == []
+    assert storage.files()[key_of(model.uri, "data/weights")] == len(MODEL["data/weights"])
+    assert staged(storage) == []
 
 
 async def test_a_move_during_the_last_copy_makes_the_client_repeat_only_its_last_call(files, monkeypatch):
@@ -85,9 +84,9 @@ async def test_a_move_during_the_last_copy_makes_the_client_repeat_only_its_last
     request, complete = await send(files, model.uri, "added", b"slow"), S3Transfers.complete
     await block(files, model, "MLmodel")
 
-    def move_first(*arguments):
+    def move_first(*arguments, **options):
         asyncio.run_coroutine_threadsafe(model.put(files, "MLmodel", b"patched"), loop).result()
-        complete(*arguments)
+        complete(*arguments, **options)
 
     with monkeypatch.context() as patch:
         patch.setattr(S3Transfers, "complete", move_first)
@@ -100,12 +99,12 @@ async def test_a_move_during_the_last_copy_makes_the_client_repeat_only_its_last
 @pytest.mark.parametrize("ending", ["aborted", "abandoned"])
 async def test_a_staged_file_goes_to_no_other_path_and_is_removed(files, storage, monkeypatch, ending):
     model, other = await LoggedModel.create(files, MODEL), await LoggedModel.create(files, {})
-    request = await send(files, model.uri, "added", b"staged")
+    request = await send(files, model.uri, "MLmodel", b"staged")
     storage.server.refuse = lambda each: 403 if each.method == "PUT" else None
     with pytest.raises(Refused):
         await call(files, "complete", model.uri, request)
     storage.server.refuse = lambda _: None
-    for uri, name in ((other.uri, "added"), (model.uri, "renamed")):
+    for uri, name in ((other.uri, "MLmodel"), (model.uri, "renamed")):
         with pytest.raises(Refused, match="404"):
             await call(files, "complete", uri, request | {"path": name})
     monkeypatch.setattr("synod.console.artifacts.s3.SWEEP_INTERVAL_S", 0)
@@ -119,7 +118,124 @@ async def test_a_staged_file_goes_to_no_other_path_and_is_removed(files, storage
     assert (staged(storage), await files.proxied(model.uri)) == ([], MODEL)
 
 
-async def test_a_runs_file_is_not_staged(files):
-    uri = await files.uri(await files.new_run())
-    (part,) = (await call(files, "create", uri, {"path": "large"}))["credentials"]
-    assert f"{uri.removeprefix('mlflow-artifacts:')}/large?" in part["url"]
+@pytest.fixture(params=["run", "model"])
+async def uri(request, files):
+    return (
+        await files.uri(await files.new_run()) if request.param == "run" else (await LoggedModel.create(files, {})).uri
+    )
+
+
+def key_of(uri, name):
+    return f"{uri.removeprefix('mlflow-artifacts:/')}/{name}"
+
+
+async def retire(files, uri, name):
+    await files.md.backend.files.retire(parse_path(f"/{key_of(uri, name)}"), [name])
+
+
+def is_copy(request):
+    return "x-amz-copy-source" in request.headers
+
+
+async def test_a_new_file_is_not_copied_and_a_repeated_call_does_not_remove_it(files, storage, uri):
+    copies = []
+    storage.server.refuse = lambda each: copies.append(each) if is_copy(each) else None
+    request = await send(files, uri, "new", b"new")
+    for _ in range(2):
+        await call(files, "complete", uri, request)
+    assert (len(copies), await files.proxied(uri)) == (0, {"new": b"new"})
+    await retire(files, uri, "new")  # as if another store had claimed it
+    await call(files, "complete", uri, request)
+    assert await files.proxied(uri) == {"new": b"new"}
+    assert key_of(uri, "new") in storage.files()
+
+
+async def test_a_new_file_follows_its_path_once_although_the_client_retries_during_the_copy(
+    files, storage, uri, monkeypatch
+):
+    request, copies = await send(files, uri, "new", b"new"), []
+    await retire(files, uri, "new")
+    copying, retried, acquire = threading.Event(), threading.Event(), FileLock.acquire
+
+    def pause(each):
+        if is_copy(each):
+            copies.append(each)
+            copying.set()
+            assert retried.wait(60)
+
+    async def note_retry(lock):
+        retried.set()
+        await acquire(lock)
+
+    storage.server.refuse = pause
+    first = asyncio.create_task(call(files, "complete", uri, request))
+    first.add_done_callback(lambda _: copying.set())
+    assert await asyncio.to_thread(copying.wait, 60)
+    first.cancel()
+    monkeypatch.setattr(FileLock, "acquire", note_retry)
+    await call(files, "complete", uri, request)
+    assert (len(copies), await files.proxied(uri)) == (1, {"new": b"new"})
+    assert key_of(uri, "new") not in storage.files()
+
+
+@pytest.mark.parametrize(
+    ("uri", "is_there_first"), [("run", True), ("model", True), ("model", False)], indirect=["uri"]
+)
+async def test_a_blocked_file_is_never_replaced(files, storage, uri, is_there_first):
+    if is_there_first:
+        await files.file("PUT", f"{uri}/file", b"other")
+    request = await send(files, uri, "file", b"presigned")
+    if not is_there_first:
+        await files.file("PUT", f"{uri}/file", b"other")
+    await retire(files, uri, "file")
+    if is_there_first:
+        await call(files, "complete", uri, request)
+    else:
+        with pytest.raises(Refused, match=r"409 .*Nothing was changed: upload it again"):
+            await call(files, "complete", uri, request)
+        await call(files, "abort", uri, request)
+    assert await files.proxied(uri) == {"file": b"presigned" if is_there_first else b"other"}
+    assert storage.files()[key_of(uri, "file")] == len(b"other")
+
+
+async def test_an_upload_is_completed_only_for_its_path_also_with_the_id_of_an_earlier_release(files, storage, uri):
+    request = await send(files, uri, "new", b"new")
+    for step in ("complete", "abort"):
+        with pytest.raises(Refused, match="404"):
+            await call(files, step, uri, request | {"path": "other"})
+    assert key_of(uri, "new") not in storage.files()
+    await call(files, "complete", uri, request | {"upload_id": request["upload_id"].split(":", 2)[2]})
+    assert await files.proxied(uri) == {"new": b"new"}
+
+
+@pytest.mark.parametrize("uri", ["run"], indirect=True)
+@pytest.mark.parametrize("event", ["a late delete", "a write during the copy", "a write before the completion"])
+async def test_only_the_uploads_own_bytes_are_copied(files, storage, uri, s3_servers, event):
+    request, key = await send(files, uri, "new", b"new"), key_of(uri, "new")
+    await retire(files, uri, "new")
+
+    def interfere(each):
+        if not ("if-none-match" in each.headers if event == "a write before the completion" else is_copy(each)):
+            return
+        if event == "a late delete":
+            with closing(s3_client(s3_servers[0])) as client:
+                client.delete_object(Bucket=BUCKET, Key=f"{storage.url.rpartition('/')[2]}/{key}")
+        else:
+            storage.put({key: b"own"})
+
+    storage.server.refuse = interfere
+    with pytest.raises(Refused):
+        await call(files, "complete", uri, request)
+    with pytest.raises(Refused, match=r"[Uu]pload it again"):
+        await call(files, "complete", uri, request)
+    assert list(storage.files()) == ([] if event == "a late delete" else [key])
+
+
+@pytest.mark.parametrize("uri", ["run"], indirect=True)
+async def test_a_file_follows_its_path_on_a_server_without_conditional_writes(files, storage, uri, monkeypatch):
+    request, error = await send(files, uri, "new", b"new"), b"<Error><Code>NotImplemented</Code></Error>"
+    await retire(files, uri, "new")
+    monkeypatch.setattr(storage.server.service, "error", lambda status: (status, {}, error))
+    storage.server.refuse = lambda each: 501 if "if-none-match" in each.headers else None
+    await call(files, "complete", uri, request)
+    assert await files.proxied(uri) == {"new": b"new"}

@@ -116,7 +116,7 @@ async def test_a_console_that_dies_during_an_upload_leaves_no_wrong_digest(site,
     run = await run_with_model(site, "uploaded")
     version, uri = await site.register(run, "model"), await site.uri(run, "model/MLmodel")
 
-    async def die(self, write, _wait_s):
+    async def die(self, write, *_):
         if is_stored:
             write(self._stored)
         raise Death
