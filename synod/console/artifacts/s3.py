@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from fsspec.asyn import sync
 
-from synod.filestore.errors import ContentError, NoData
-from synod.filestore.s3 import PARTS_MAX
+from synod.filestore.errors import Changed, ContentError, NoData
+from synod.filestore.listing import RESERVED_PREFIX
+from synod.filestore.s3 import PARTS_MAX, REQUESTS_PER_TRANSFER
 from synod.filestore.sources import Source
 from synod.metadata.model.errors import InvalidValue
 
@@ -33,12 +34,33 @@ UPLOAD_URL_LIFETIME_S: Final = 12 * 3600
 DOWNLOAD_URL_LIFETIME_S: Final = 900
 """MLflow's client renews the URL of a download, but not those of an upload."""
 
+STAGING_PREFIX: Final = f"{RESERVED_PREFIX}upload-"
+"""Begins the name of a file at the top of the root that is yet to be copied to its path. No client can name it."""
+
+COPY_PART_BYTES: Final = 64 << 20
+
+_MARK: Final = "synod-upload"
+"""The user metadata that holds `StoredObject.mark`."""
+
 ABANDONED_AFTER_S: Final = 7 * 86400
 SWEEP_INTERVAL_S: Final = 3600
 
 _BAD_PARTS: Final = frozenset({"EntityTooSmall", "InvalidPart", "InvalidPartOrder"})
 
 _LOG: Final = logging.getLogger(__name__)
+
+
+class _Unsupported(ContentError):
+    """The server does not implement a request, or one of its headers."""
+
+
+class StoredObject(NamedTuple):
+    """A file in the bucket."""
+
+    path: str
+    size: int
+    mark: str
+    """Identifies the presigned upload that has written it; empty for any other file."""
 
 
 class S3Transfers:
@@ -59,26 +81,31 @@ class S3Transfers:
         """Write a small file."""
         self._call("put_object", Key=self._prefix + path, Body=content)
 
-    def begin(self, path: str) -> str:
+    def begin(self, path: str, **params: object) -> str:
         """Start a multipart upload, and return its id."""
         if time.monotonic() - self._swept_at >= SWEEP_INTERVAL_S:
             self._swept_at = time.monotonic()
             try:
                 self._abort_abandoned()
+                self._remove_abandoned()
             except ContentError as error:
                 _LOG.warning("abandoned multipart uploads were not removed: %s", error)
-        return str(self._call("create_multipart_upload", Key=self._prefix + path)["UploadId"])
+        return str(self._call("create_multipart_upload", Key=self._prefix + path, **params)["UploadId"])
 
     def put_part(self, path: str, upload: str, number: int, content: bytes) -> str:
         """Write a part, and return its ETag."""
         key = self._prefix + path
         return str(self._call("upload_part", Key=key, UploadId=upload, PartNumber=number, Body=content)["ETag"])
 
-    def complete(self, path: str, upload: str, etags: Sequence[str]) -> None:
+    def complete(self, path: str, upload: str, etags: Sequence[str], **conditions: str) -> None:
         """Make the file visible, given the ETag of every part in order."""
         parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
         self._call(
-            "complete_multipart_upload", Key=self._prefix + path, UploadId=upload, MultipartUpload={"Parts": parts}
+            "complete_multipart_upload",
+            Key=self._prefix + path,
+            UploadId=upload,
+            MultipartUpload={"Parts": parts},
+            **conditions,
         )
 
     def abort(self, path: str, upload: str) -> None:
@@ -86,14 +113,75 @@ class S3Transfers:
         with suppress(NoData):
             self._call("abort_multipart_upload", Key=self._prefix + path, UploadId=upload)
 
-    def begin_presigned(self, path: str, parts: int) -> tuple[str, list[str]]:
-        """Start a multipart upload, and return its id and a URL for each part."""
+    def complete_new(self, path: str, upload: str, etags: Sequence[str]) -> None:
+        """Like `complete`, and raise `Changed` if a file is at the path, where the server can check that."""
+        try:
+            self.complete(path, upload, etags, IfNoneMatch="*")
+        except _Unsupported:
+            self.complete(path, upload, etags)
+
+    @staticmethod
+    def staging_path(mark: str) -> str:
+        """Return the path at which the upload with a `StoredObject.mark` is staged."""
+        return STAGING_PREFIX + mark
+
+    def head(self, path: str) -> StoredObject | None:
+        """Return the file at a path, or None if there is none."""
+        try:
+            found = self._call("head_object", Key=self._prefix + path)
+        except NoData:
+            return None
+        metadata = {name.lower(): value for name, value in found.get("Metadata", {}).items()}
+        return StoredObject(path, found["ContentLength"], metadata.get(_MARK, ""))
+
+    def remove(self, path: str) -> None:
+        """Remove a file that is no longer needed. A failure does not fail the upload that it belongs to."""
+        try:
+            with suppress(NoData):
+                self._call("delete_object", Key=self._prefix + path)
+        except ContentError as error:
+            _LOG.warning("the temporary file %r was not removed: %s", path, error)
+
+    def copy(self, file: StoredObject, path: str) -> None:
+        """Copy a file within S3, with its mark. Raises `Changed` if it is replaced, and `NoData` if it is removed.
+
+        The source is checked between the parts and their completion, because SeaweedFS rejects the right ETag of a
+        multipart file as a condition of its copy.
+        """
+        key, metadata, size = self._prefix + path, {_MARK: file.mark}, file.size
+        if not size:
+            self._call("put_object", Key=key, Body=b"", Metadata=metadata)
+            return
+        source = {"Bucket": self._bucket, "Key": self._prefix + file.path}
+        part_bytes = max(COPY_PART_BYTES, -(-size // PARTS_MAX))
+        upload = self._call("create_multipart_upload", Key=key, Metadata=metadata)["UploadId"]
+
+        def copy_part(start: int) -> str:
+            part = {"Key": key, "UploadId": upload, "PartNumber": start // part_bytes + 1}
+            if size > part_bytes:  # AWS accepts a range only of a file of more than 5 MB
+                part["CopySourceRange"] = f"bytes={start}-{min(start + part_bytes, size) - 1}"
+            copied = self._call("upload_part_copy", CopySource=source, **part)
+            return str(copied["CopyPartResult"]["ETag"])
+
+        try:
+            with ThreadPoolExecutor(REQUESTS_PER_TRANSFER) as copiers:
+                etags = list(copiers.map(copy_part, range(0, size, part_bytes)))
+            if (current := self.head(file.path)) != file:
+                raise (Changed if current else NoData)(f"{file.path!r} was replaced or removed during its copy")
+            self.complete(path, upload, etags)
+        except Exception:
+            with suppress(ContentError):
+                self.abort(path, upload)
+            raise
+
+    def begin_presigned(self, path: str, parts: int, mark: str = "") -> tuple[str, list[str]]:
+        """Start a multipart upload of a file with a `StoredObject.mark`, and return its id and a URL for each part."""
         if not 1 <= parts <= PARTS_MAX:
             raise InvalidValue(
                 f"An upload has 1 to {PARTS_MAX:,} parts, not {parts:,}. "
                 "Nothing was changed: adjust MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE."
             )
-        upload = self.begin(path)
+        upload = self.begin(path, Metadata={_MARK: mark} if mark else {})
         return upload, [
             self._presign("upload_part", path, UPLOAD_URL_LIFETIME_S, UploadId=upload, PartNumber=number)
             for number in range(1, parts + 1)
@@ -113,6 +201,12 @@ class S3Transfers:
                 times = [part["LastModified"] for part in parts]
             if times and time.time() - max(times).timestamp() > ABANDONED_AFTER_S:
                 self.abort(upload["Key"].removeprefix(self._prefix), upload["UploadId"])
+
+    def _remove_abandoned(self) -> None:
+        """Remove the staged files whose console was killed before it had copied them."""
+        for file in self._call("list_objects_v2", Prefix=self._prefix + STAGING_PREFIX).get("Contents", ()):
+            if time.time() - file["LastModified"].timestamp() > ABANDONED_AFTER_S:
+                self.remove(file["Key"].removeprefix(self._prefix))
 
     @cached_property
     def _regional_system(self) -> Any:
@@ -143,8 +237,12 @@ class S3Transfers:
                 return self._system.call_s3(method, Bucket=self._bucket, **params)
             except OSError as error:
                 response = getattr(error.__cause__, "response", None) or {}
-                if response.get("Error", {}).get("Code") in _BAD_PARTS:
+                if (code := response.get("Error", {}).get("Code")) in _BAD_PARTS:
                     return error  # no retry can help
+                if code == "PreconditionFailed":
+                    raise Changed(f"another file is at {params.get('Key')!r}") from None
+                if code == "NotImplemented":
+                    raise _Unsupported(f"the server of {self._source.uri} does not implement {method}") from None
                 raise
 
         if isinstance(result := self._source.retry(attempt), OSError):

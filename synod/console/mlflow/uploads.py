@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Muta
 from contextlib import suppress
 from functools import partial
 from posixpath import dirname
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
 from cachetools import LRUCache
@@ -19,7 +19,7 @@ from synod.console.artifacts.tree import RunTrees
 from synod.console.mlflow.blocked_paths import PathBlocked, move_owner
 from synod.console.mlflow.file_writes import HashedFile, copy_file, create_file, write_file
 from synod.console.mlflow.hashing import DigestTasks
-from synod.console.mlflow.model_moves import finish_move
+from synod.console.mlflow.model_moves import finish_move, needs_directory
 from synod.console.mlflow.moved_paths import CurrentPath
 from synod.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
 from synod.console.mlflow.source_versions import SourceVersions, VersionPath
@@ -52,6 +52,8 @@ RECENT_RUNS_MAX: Final = 16
 
 UPDATE_ATTEMPTS: Final = 8
 """After that many, an upload whose versions keep changing is told to try again."""
+
+_Prepare: TypeAlias = Callable[[str], Awaitable[None]]
 
 
 class _LastUpload(NamedTuple):
@@ -228,6 +230,11 @@ class Upload:
         self._bypassed: FilePath | None = None
         """Its path in the run's directory, if it goes elsewhere."""
 
+    @property
+    def stored(self) -> str:
+        """After `check` or `replace`, where in the root the file goes."""
+        return self._stored
+
     async def check(self) -> str:
         """Raise the errors that are known before the transfer, and return where in the root the file goes."""
         await self._unblock(self._lock.check)
@@ -276,13 +283,23 @@ class Upload:
             was_new = registration is not None and registration.version == 1
             self._recent[self._run_file.name] = _LastUpload(self._path, known, was_new)
 
-    async def replace(self, write: Callable[[str], Content | None], wait_s: float | None = DIGEST_WAIT_S) -> None:
-        """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads."""
+    async def replace(
+        self,
+        write: Callable[[str], Content | None],
+        wait_s: float | None = DIGEST_WAIT_S,
+        prepare: _Prepare | None = None,
+    ) -> None:
+        """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads.
+
+        ``prepare`` is awaited with the same path first, also under the file's lock.
+        """
         await self._unblock(self._lock.acquire)
         # A lock that a cancelled request left behind would delay the client's next attempt.
-        await asyncio.shield(self._replace(write, wait_s))
+        await asyncio.shield(self._replace(write, wait_s, prepare))
 
-    async def _replace(self, write: Callable[[str], Content | None], wait_s: float | None) -> None:
+    async def _replace(
+        self, write: Callable[[str], Content | None], wait_s: float | None, prepare: _Prepare | None
+    ) -> None:
         try:
             old_spans = None
             if is_uploaded_spans(self._stored):
@@ -292,6 +309,8 @@ class Upload:
                 if obstacle := await shared.explain(self._stored):
                     raise WrongState(f"{self._stored!r} was not replaced: {obstacle}")
             async with self._lock.renewed():
+                if prepare is not None:
+                    await prepare(self._stored)
                 content = await asyncio.to_thread(write, self._stored)
             is_unread = await self._lock.release(content, is_stored=True)
         except Exception:
@@ -336,7 +355,7 @@ class Upload:
         paths = ProxyPaths(self._root, self._store, txn.revision)
         self._place, found = (CurrentPath(self._path), False) if self._is_copy else await paths.find_place(self._path)
         (stored, model, moving), self._chosen_at = self._place, txn.revision
-        if moving is not None:
+        if moving is not None or (model is not None and await needs_directory(self._root, paths.scope, model)):
             raise PathBlocked(f"{self._path!r} was not stored: its logged model is moving")
         if model is not None:
             txn.require_unchanged(self._backend.keys.object(model.id), model.revision)

@@ -15,6 +15,7 @@ OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
 """Locations that MLflow and fsspec spell alike."""
 
 _PROXY: Final = re.compile(r"mlflow-artifacts:(?://[^/]*)?/*", re.IGNORECASE)
+_PROXY_URL: Final = re.compile(r"https?://[^?#]*?/api/2\.0/mlflow-artifacts/artifacts/+([^?#]*)", re.IGNORECASE)
 
 
 def proxied_path(uri: str) -> str | None:
@@ -23,9 +24,23 @@ def proxied_path(uri: str) -> str | None:
     return None if match is None else unquote(uri[match.end() :]).rstrip("/")
 
 
+def served_path(uri: str) -> str | None:
+    """Like `proxied_path`, and also for the HTTP URL of a proxy, which may be another server's."""
+    match = _PROXY_URL.fullmatch(uri)
+    return proxied_path(uri) if match is None else unquote(match[1]).rstrip("/")
+
+
 def proxied_uri(path: str) -> str:
     """The inverse of `proxied_path`. It escapes little, because MLflow's client lists a path without decoding it."""
     return PROXY + re.sub(r"[%?#;\x00-\x1f]", lambda match: quote(match[0]), path)
+
+
+def to_proxied(uri: str) -> str:
+    """Return a proxy's HTTP URL as an ``mlflow-artifacts:`` URI, and any other URI as it is.
+
+    The URL may be another server's. Only a request for its path, or an upload there, shows that it is this one's.
+    """
+    return proxied_uri(served_path(uri) or "") if _PROXY_URL.fullmatch(uri) else uri
 
 
 def has_relative_part(uri: str) -> bool:
