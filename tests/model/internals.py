@@ -152,9 +152,14 @@ def share_connection(store):
     def connect(*_, **__):
         return store
 
+    def connect_while_patched(*arguments, **options):
+        """A module that is first imported during the patch keeps this function after it."""
+        current = replica.client.connect
+        return store if current is connect_while_patched else current(*arguments, **options)
+
     inner = store.call(_itself)
     with (
-        mock.patch.object(replica.client, "connect", connect),
+        mock.patch.object(replica.client, "connect", connect_while_patched),
         mock.patch.object(connections, "Store", connect),
         mock.patch.object(worker, "Store", connect),
         mock.patch.object(store, "close"),
