@@ -23,7 +23,6 @@ from synod.console.artifacts.tree import FileTree
 from synod.console.auth.rights import request_rights
 from synod.filestore.sources import Source
 from synod.metadata.backend import Backend
-from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from synod.metadata.model.errors import NotFound
 from synod.metadata.model.identifiers import external_id_of, padded_native_id
@@ -31,7 +30,7 @@ from synod.metadata.runs.lifecycle.experiments import read_artifact_uri
 from synod.metadata.storage.file_access import ForeignFileFinder, NamedFiles, StoreAccess
 from synod.metadata.storage.file_paths import STORES, is_pinned, parse_path, pinned_directory, prefix_tag
 from synod.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
-from synod.metadata.uploads.locations import to_proxied
+from synod.metadata.uploads.locations import served_uri, to_proxied
 
 
 async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str], bool]:

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from synod.console.artifacts.root import ArtifactRoot, join
 from synod.metadata import Artifact
 from synod.metadata.backend import Backend
-from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.model import LOGGED_MODEL_TYPE, PURGED
 from synod.metadata.model.identifiers import external_id_of
 from synod.metadata.storage.file_paths import FilePath, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
+from synod.metadata.uploads.locations import served_uri
 
 
 class CurrentPath(NamedTuple):

@@ -34,13 +34,13 @@ from synod.metadata.assets.models import SOURCE_ROLE, VersionFiles
 from synod.metadata.assets.stored_files import map_in_threads
 from synod.metadata.maintenance.space.released import read_deleted
 from synod.metadata.mlflow.api.errors import invalid
-from synod.metadata.mlflow.api.models.mapping import served_uri
 from synod.metadata.mlflow.api.models.sources import Source
 from synod.metadata.mlflow.api.store import MlflowStore
 from synod.metadata.objects.file_registry import Registration, lists_files
 from synod.metadata.storage.file_paths import confined_directory, parse_path
 from synod.metadata.storage.transaction import TransactionBuilder
 from synod.metadata.uploads.files import require_write_access
+from synod.metadata.uploads.locations import served_uri
 from synod.metadata.uploads.manifests import (
     complete_manifest,
     read_files,

@@ -9,6 +9,7 @@ from urllib.parse import quote, unquote, unquote_plus
 
 from synod.filestore.drivers import is_chained
 from synod.filestore.sources import absolute_uri, local_path
+from synod.metadata.model import DETAILS_PROPERTY, Artifact
 from synod.metadata.model.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
@@ -41,6 +42,13 @@ def to_proxied(uri: str) -> str:
     The URL may be another server's. Only a request for its path, or an upload there, shows that it is this one's.
     """
     return proxied_uri(served_path(uri) or "") if _PROXY_URL.fullmatch(uri) else uri
+
+
+def served_uri(model: Artifact) -> str:
+    """Return a logged model's URI. One at a proxy's HTTP URL has none until it moves; see `to_proxied`."""
+    details = model.custom.get(DETAILS_PROPERTY)
+    url = str(details.get("artifact_uri", "")) if isinstance(details, dict) else ""
+    return model.uri or proxied_uri(served_path(url) or "")
 
 
 def has_relative_part(uri: str) -> bool:

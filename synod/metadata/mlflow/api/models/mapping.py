@@ -35,7 +35,6 @@ from synod.metadata.model import (
 from synod.metadata.model.identifiers import MODEL_PREFIX
 from synod.metadata.model.redaction import redact_urls
 from synod.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, mask_tags, tag_bytes_max
-from synod.metadata.uploads.locations import proxied_uri, served_path
 
 VERSIONS_TAG: Final = "mlflow.modelVersions"
 """On a logged model: the versions that were registered from it, as JSON."""
@@ -125,11 +124,6 @@ def to_logged_info(model: Artifact, tags: Mapping[str, str], experiment_id: str 
         tags=visible_tags(tags),
         **msgspec.structs.asdict(details_of(model, LoggedDetails) or LoggedDetails()),
     )
-
-
-def served_uri(model: Artifact) -> str:
-    """Return a logged model's URI. One at a proxy's HTTP URL has none until it moves; see `to_proxied`."""
-    return model.uri or proxied_uri(served_path(to_logged_info(model, {}).artifact_uri) or "")
 
 
 def series_name(metric: Metric, run_id: str, source_run_id: str | None) -> str:
