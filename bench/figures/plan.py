@@ -154,7 +154,7 @@ PLAN: Final = (
     Measurement(
         "everyday",
         1100,
-        f"{_MICRO}everyday --seed 2741 --scale 1.03 --mlflow PYTHON --json",
+        f"{_MICRO}everyday --seed 4129 --scale 1.02 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
     ),
