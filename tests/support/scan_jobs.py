@@ -1,5 +1,6 @@
 """Jobs for a replica's scan process, which imports this module."""
 
+import gc
 import os
 import time
 from functools import partial
@@ -42,3 +43,10 @@ def run_parent(directory: str) -> None:
 
 def allocate_200_mib(_reader, _pause):
     return len(bytearray(200 << 20))
+
+
+def count_collections_of_a_page(_reader, _pause):
+    gc.collect()
+    before = gc.get_stats()[0]["collections"]
+    page = [[number] for number in range(10_000)]
+    return len(page), gc.get_stats()[0]["collections"] - before

@@ -9,6 +9,7 @@ replica with it. A resource limit stops its own allocations, and it exits if the
 
 from __future__ import annotations
 
+import gc
 import os
 import resource
 import sys
@@ -39,6 +40,10 @@ POLL_S: Final = 0.05
 
 FREE_BYTES_MIN: Final = 24 << 20
 """What the child leaves of the group's limit, for the replica's next allocations and for pages of files."""
+
+
+COLLECTION_THRESHOLD: Final = 50_000
+"""Above the tuples of a page, which have no cycles. Python's default spends a seventh of a backup on visiting them."""
 
 
 def _lower_priority() -> None:
@@ -83,6 +88,7 @@ def main(parent: int, descriptor: int, *layers: int) -> None:
     if limit is not None:
         _limit_allocations(limit)
     _lower_priority()
+    gc.set_threshold(COLLECTION_THRESHOLD)
     connection = Connection(descriptor)
     try:
         view = StackView([_open_layer(layer) for layer in layers])
