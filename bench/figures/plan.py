@@ -153,8 +153,8 @@ PLAN: Final = (
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30", details=("histograms", "series")),
     Measurement(
         "everyday",
-        1100,
-        f"{_MICRO}everyday --seed 4129 --scale 1.02 --mlflow PYTHON --json",
+        1250,
+        f"{_MICRO}everyday --seed 5227 --scale 1.04 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
     ),

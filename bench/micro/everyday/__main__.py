@@ -19,7 +19,7 @@ from bench.micro.everyday.runner import run_group
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql_programs
 from bench.micro.micro_metadata.scale import log
 
-GROUPS: Final = (keys.EMPTY, keys.KEYS, keys.BULK, tracking.TRACKING, tables.TABLES)
+GROUPS: Final = (keys.EMPTY, keys.SCANS, keys.KEYS, keys.BULK, tracking.TRACKING, tables.TABLES)
 
 PEER_CLIENTS: Final = ("etcdctl", "mlflow")
 """The interfaces that are missing with their peer."""

@@ -158,7 +158,8 @@ EMPTY: Final = Group("etcd", nothing, nothing, [
          expected="verdict", is_offline=True),
 ])
 
-KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
+# At the usual size these take a fifth of a second, of which a shared host's noise can be a third.
+SCANS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
     Task("cli-get", "get one of {} keys", STORED, many_keys,
          Command("synod get {key}"), ETCDCTL_GET, expected="value"),
     Task("cli-range", "list {} keys", STORED, many_keys,
@@ -171,6 +172,9 @@ KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
          Call(etcd_api.stream_range), Call(etcd_api.read_range), expected="pairs"),
     Task("cli-backup", "back up {} keys", STORED, many_keys,
          BACKUP, SNAPSHOT, read=read_backup, expected="pairs"),
+], repetitions=3)
+
+KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
     Task("etcdctl-snapshot", "save a snapshot of {} keys", STORED, many_keys,
          **on_both(SNAPSHOT), read=read_backup, expected="pairs"),
     Task("cli-restore", "restore {} keys into one replica", STORED, backup_file,
@@ -202,5 +206,5 @@ KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
 BULK: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
     Task("library-put-many", "put {} keys in bulk", 100_000, partial(new_keys, "bulk/"),
          Call(store.put_many), Call(etcd_api.put_many), read=read_keys, expected="pairs"),
-])
+], repetitions=3)
 # fmt: on

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -38,6 +38,13 @@ class Cost(msgspec.Struct, frozen=True):
     peak_mb: float
     iteration_cpu_ms: float | None = None
     """An upper bound of the CPU time that any iteration of a replica's event loop took."""
+
+
+def median_cost(costs: Sequence[Cost]) -> Cost:
+    """Return the run with the median CPU time. The longest iteration is a bound, so it is that of all runs."""
+    median = sorted(costs, key=lambda cost: cost.cpu_s)[len(costs) // 2]
+    iterations = [cost.iteration_cpu_ms for cost in costs if cost.iteration_cpu_ms is not None]
+    return msgspec.structs.replace(median, iteration_cpu_ms=max(iterations, default=None))
 
 
 class Row(msgspec.Struct):

@@ -12,7 +12,7 @@ from pathlib import Path
 from bench.micro.everyday.loop_probe import probing_loops
 from bench.micro.everyday.meter import Meter
 from bench.micro.everyday.programs import commands
-from bench.micro.everyday.report import SIZE_FACTOR, SYNOD, Cost, Row
+from bench.micro.everyday.report import SIZE_FACTOR, SYNOD, Cost, Row, median_cost
 from bench.micro.everyday.site import Facts, Site, TaskFailed
 from bench.micro.everyday.task import Call, Group, Step, Task
 from bench.micro.micro_metadata.scale import log
@@ -32,7 +32,7 @@ def run_group(group: Group, options: argparse.Namespace, *, has_peer: bool) -> l
     ]
     starts = {SYNOD: group.start_synod} | ({group.peer: group.start_peer} if any(row.peer for row in rows) else {})
     settings = {"seed": options.seed, "replicas": options.replicas, "mlflow": options.mlflow}
-    for stage in (0, 1):
+    for stage in (0, 1) * group.repetitions:
         with tempfile.TemporaryDirectory(prefix="synod-micro-") as directory, ExitStack() as stack:
             Path(directory).chmod(0o711)  # PostgreSQL may run as another user
             sites = {system: Site(system, Path(directory, system), stack, **settings) for system in starts}
@@ -42,6 +42,8 @@ def run_group(group: Group, options: argparse.Namespace, *, has_peer: bool) -> l
                 steps = {sites[SYNOD]: task.run} | ({sites[row.peer]: task.peer} if row.peer and task.peer else {})
                 if not row.error:
                     _fill_row(row, task, steps, row.sizes[stage], is_peer_first=bool(number % 2))
+    for row in rows:
+        row.costs = {system: [median_cost(each[::2]), median_cost(each[1::2])] for system, each in row.costs.items()}
     return rows
 
 

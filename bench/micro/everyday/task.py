@@ -46,6 +46,8 @@ class Group(NamedTuple):
     start_synod: Callable[[Site], object]
     start_peer: Callable[[Site], object]
     tasks: Sequence[Task]
+    repetitions: int = 1
+    """How often all of it runs, each time on new servers. A row then has the median."""
 
 
 @dataclass(frozen=True)

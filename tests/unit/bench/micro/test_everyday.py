@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench.figures import micro_tables
+from bench.micro.everyday import runner
 from bench.micro.everyday.report import Cost, Row, to_json, worst_first
 from bench.micro.everyday.runner import run_group
 from bench.micro.everyday.task import Command, Group, Task, nothing
@@ -60,3 +61,19 @@ def test_a_task_has_no_figures_if_either_system_fails_or_gives_another_result():
         ("etcd, size 20: TaskFailed: the result is 2, and not 20", []),
         ("Synod, size 2: TaskFailed: false exited with status 1: ", []),
     ]
+
+
+def test_a_repeated_group_gives_the_median_of_each_size_and_the_longest_iteration_of_all(monkeypatch):
+    costs = {2: [(9, 1), (1, 70), (2, 1)], 20: [(30, 5), (10, 5), (80, 90)]}
+    directories = set()
+
+    def measure(site, _step, facts, **_):
+        directories.add(site.directory)
+        cpu_s, iteration_ms = costs[facts["size"]].pop()
+        return facts["size"], Cost(cpu_s, 0, 100, iteration_ms)
+
+    monkeypatch.setattr(runner, "_measure", measure)
+    group = Group("etcd", nothing, nothing, [Task("cli-any", "", 20, nothing, nothing)], repetitions=3)
+    (row,) = run_group(group, argparse.Namespace(scale=1, seed=1, replicas=1, mlflow=""), has_peer=False)
+    assert row.costs == {"Synod": [Cost(2, 0, 100, 70), Cost(30, 0, 100, 90)]}
+    assert len(directories) == 6
