@@ -37,14 +37,15 @@ def modified_ms(source: Source, info: Info) -> int:
     for field in ("LastModified", "last_modified", "mtime"):  # "created" may stay when the file is overwritten
         if isinstance(found := info.get(field), datetime | int | float):
             return int(1000 * (found.timestamp() if isinstance(found, datetime) else found))
-    system, _ = source.filesystem()
+    now_ms = time.time_ns() // 1_000_000
 
     def ask_driver() -> int:
         with suppress(NotImplementedError, FileNotFoundError):
-            return int(1000 * system.modified(info["name"]).timestamp())
-        return time.time_ns() // 1_000_000
+            return int(1000 * source.filesystem()[0].modified(info["name"]).timestamp())
+        return now_ms
 
-    return source.retry(ask_driver)
+    # A storage that lists no time at all is not asked, which would cost a request for each file.
+    return source.retry(ask_driver) if "created" in info else now_ms
 
 
 def require_bucket(source: Source) -> None:
