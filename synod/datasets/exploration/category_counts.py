@@ -18,16 +18,22 @@ CATEGORIES_MAX: Final = 500_000
 THINNED_MIN: Final = 20
 """Rounding would distort fewer categories with the same counts, so those are merged into one."""
 
+_TRIMMED: Final = """CASE WHEN strlen(c0) = length(c0) AND NOT (prefix(c0, ' ') OR suffix(c0, ' ')) THEN c0
+    ELSE trim(coalesce(c0, '')) END"""
+"""``trim`` decodes and copies all text, although it removes only spaces from ASCII."""
+
 
 def count_categories(space: Workspace, old: SampleTable, new: SampleTable, name: str) -> NDArray[np.int64]:
     """Return the rows of each value as an array of the shape (2, values). Blank text is no value."""
-    for is_new, samples in enumerate((old, new)):
-        stored = [f"{is_new}::TINYINT AS is_new", "hash(trim(coalesce(c0, ''))) AS value"]
-        space.load("categories", samples, [name], stored)
-    present = "FROM categories WHERE value <> hash('')"
-    counts = f"SELECT count(*) - sum(is_new) AS a, sum(is_new) AS b {present} GROUP BY value"
-    found = np.array(space.rows(f"SELECT a, b, count(*) FROM ({counts}) GROUP BY a, b ORDER BY a, b"), np.int64).T
-    space.drop("categories")
+    tables = {"old_values": old, "new_values": new}
+    for is_new, (table, samples) in enumerate(tables.items()):
+        space.load_view(table, samples, [name], [f"{is_new}::TINYINT AS is_new", f"hash({_TRIMMED}) AS value"])
+    both = "FROM (FROM old_values UNION ALL FROM new_values)"
+    counts = f"SELECT value, count(*) - sum(is_new) AS a, sum(is_new) AS b {both} GROUP BY value"
+    # With WHERE, DuckDB would trim and hash each cell of a view twice.
+    query = f"SELECT a, b, count(*) FILTER (value <> hash('')) FROM ({counts}) GROUP BY a, b ORDER BY a, b"
+    found = np.array(space.rows(query), np.int64).T
+    space.drop(*tables)
     pairs, repeats = found[:2], found[2]
     if (share := CATEGORIES_MAX / repeats.sum()) >= 1:
         return np.repeat(pairs, repeats, axis=1)

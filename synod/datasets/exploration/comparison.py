@@ -144,7 +144,7 @@ class _Comparison:
         cells = comparable_cells([*keys, *values], self._old.schema, self._new.schema)
         stored = [f"{cell} AS k{n}" for n, cell in enumerate(cells[: len(keys)])]
         stored += [f"hash({cell}) AS h{n}" for n, cell in enumerate(cells[len(keys) :])]
-        return self._space.load(table, samples, [*keys, *values], ["position", *stored])
+        return self._space.load_view(table, samples, [*keys, *values], ["position", *stored])
 
     def _require_unique(self, table: str, samples: SampleTable, keys: Sequence[str], count: int) -> None:
         stored = ", ".join(f"k{n}" for n in range(len(keys)))

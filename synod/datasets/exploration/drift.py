@@ -72,25 +72,32 @@ class _Reservoir:
 
     def add(self, cells: Any, draws: NDArray[np.float64]) -> None:
         """Count a batch, whose rows have each drawn a number between 0 and 1."""
-        is_blank = np.zeros(len(cells), bool)
         if self._kind == pa.string():
-            cells = pc.utf8_trim_whitespace(cells)
-            spelling = np.asarray(pc.index_in(cells, pa.array(["", *MISSING])).fill_null(-1))
-            # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
-            is_blank = spelling == 0 if self._is_text_in_both else spelling >= 0
-            self._placeholders += int(np.count_nonzero((spelling > 0) & ~is_blank))
-        missing = cells.null_count + int(np.count_nonzero(is_blank))
-        self._rows, self._missing = self._rows + len(cells), self._missing + missing
-        if _is_opaque(self._kind) or missing == len(cells):
+            cells = self._clear_blanks(pc.utf8_trim_whitespace(cells))
+        self._rows, self._missing = self._rows + len(cells), self._missing + cells.null_count
+        if _is_opaque(self._kind) or cells.null_count == len(cells):
             return
-        is_chosen = np.asarray(cells.is_valid()) & ~is_blank & (draws < self._share)
-        cells, lengths = cells.filter(is_chosen), np.zeros(is_chosen.sum())
+        rows = np.flatnonzero(draws < self._share)
+        if cells.null_count:
+            rows = rows[np.asarray(cells.is_valid().take(rows))]
+        cells, lengths = cells.take(rows), np.zeros(len(rows))
         if self._kind == pa.string():
             lengths = np.asarray(pc.utf8_length(cells), float)
             cells = pc.utf8_slice_codeunits(cells, 0, TEXT_CHARACTERS_MAX)
-        self._kept.append(pa.table({"value": cells, "length": lengths, "draw": draws[is_chosen]}))
+        self._kept.append(pa.table({"value": cells, "length": lengths, "draw": draws[rows]}))
         if sum(map(len, self._kept)) > 2 * SAMPLE_ROWS:
             self._kept = [self._chosen()]
+
+    def _clear_blanks(self, text: Any) -> Any:
+        """Make missing text null, and count the placeholders that remain."""
+        is_blank = pc.is_in(text, pa.array(["", *MISSING]))
+        if not (found := is_blank.true_count):
+            return text
+        # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
+        if self._is_text_in_both:
+            is_blank = pc.equal(text, "")
+            self._placeholders += found - is_blank.true_count
+        return pc.if_else(is_blank, None, text)
 
     @property
     def _share(self) -> float:
@@ -99,7 +106,7 @@ class _Reservoir:
 
     def _chosen(self) -> Any:
         kept = pa.concat_tables(self._kept)
-        return kept.filter(np.asarray(kept["draw"]) < self._share) if self._share < 1 and len(kept) else kept
+        return kept.filter(pc.less(kept["draw"], self._share)) if self._share < 1 and len(kept) else kept
 
     def finish(self) -> _Cells:
         """Return the sample."""

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import errno
 import tempfile
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain
 from typing import IO, Any, Final
 
 import duckdb
@@ -27,6 +29,8 @@ THREADS: Final = 2
 """Each thread needs buffers of its own within the limit."""
 KEPT_BYTES_MAX: Final = 128 << 20
 """Columns of this size in all are decoded once. That saves 20 to 30 % of a diff of a million rows."""
+VIEW_BYTES_MAX: Final = KEPT_BYTES_MAX // 2
+"""Columns of this size are queried in place. A diff has two such views at a time."""
 
 
 class Workspace:
@@ -37,6 +41,7 @@ class Workspace:
         self._spills: dict[SampleTable, ColumnSpill] = {}
         self._kept: dict[tuple[SampleTable, frozenset[str]], list[Any]] = {}
         self._read_bytes = 0
+        self._views: set[str] = set()
         self._common_types: dict[str, Any] = {}
 
     def unify_nested_types(self, one: Any, other: Any) -> None:
@@ -51,18 +56,38 @@ class Workspace:
 
     def load(self, table: str, samples: SampleTable, columns: Sequence[str], expressions: Sequence[str]) -> int:
         """Append expressions of ``position`` and of the columns to a table, which is created. Return the row count."""
-        select = f"SELECT {', '.join(expressions)} FROM batch"
+        return self._insert(table, self._chunks(samples, columns), expressions)
+
+    def load_view(self, name: str, samples: SampleTable, columns: Sequence[str], expressions: Sequence[str]) -> int:
+        """Like `load`, for a new table that is scanned once or twice. Small columns become a view, without a copy."""
+        chunks, held, size = self._chunks(samples, columns), deque[Any](), 0
+        for chunk in chunks:
+            held.append(chunk)
+            size += chunk.nbytes
+            if size > VIEW_BYTES_MAX or chunk.schema != held[0].schema:  # `_column` may not cast every chunk
+                return self._insert(name, chain((held.popleft() for _ in range(len(held))), chunks), expressions)
+        self._connection.register(f"{name}_cells", pa.concat_tables(held))
+        self.rows(f"CREATE TEMPORARY VIEW {name} AS SELECT {', '.join(expressions)} FROM {name}_cells")
+        self._views.add(name)
+        return sum(map(len, held))
+
+    def _chunks(self, samples: SampleTable, columns: Sequence[str]) -> Iterator[Any]:
+        """Yield Arrow tables of ``position``, ``c0``, ``c1`` and so on. The first one is empty."""
         distinct, count = list(dict.fromkeys(columns)), 0
+        empty = empty_table(pa.schema(map(samples.schema.field, distinct)))
+        for chunk in chain([empty], _coalesced(self.batches(samples, distinct))):
+            arrays = {f"c{number}": self._column(chunk, name) for number, name in enumerate(columns)}
+            yield pa.table({"position": np.arange(count, count + len(chunk)), **arrays})
+            count += len(chunk)
 
-        def execute(statement: str, batch: Any) -> None:
-            arrays = {f"c{number}": self._column(batch, name) for number, name in enumerate(columns)}
-            self._connection.register("batch", pa.table({"position": count + np.arange(len(batch)), **arrays}))
-            self._connection.execute(f"{statement} {select}")
+    def _insert(self, table: str, chunks: Iterator[Any], expressions: Sequence[str]) -> int:
+        """Append `_chunks` to a table, which gets the types of the first. Return the row count."""
+        count = 0
+        for number, chunk in enumerate(chunks):
+            statement = f"INSERT INTO {table}" if number else f"CREATE TABLE IF NOT EXISTS {table} AS"
+            self._connection.register("batch", chunk)
+            self._connection.execute(f"{statement} SELECT {', '.join(expressions)} FROM batch")
             self._connection.unregister("batch")
-
-        execute(f"CREATE TABLE IF NOT EXISTS {table} AS", empty_table(pa.schema(map(samples.schema.field, distinct))))
-        for chunk in _coalesced(self.batches(samples, distinct)):
-            execute(f"INSERT INTO {table}", chunk)
             count += len(chunk)
             pa.default_memory_pool().release_unused()
         return count
@@ -81,9 +106,14 @@ class Workspace:
         return count
 
     def drop(self, *tables: str) -> None:
-        """Delete tables."""
+        """Delete tables, and the views of `load_view`."""
         for table in tables:
-            self.rows(f"DROP TABLE {table}")
+            if table in self._views:
+                self._views.remove(table)
+                self.rows(f"DROP VIEW {table}")
+                self._connection.unregister(f"{table}_cells")
+            else:
+                self.rows(f"DROP TABLE {table}")
 
     def batches(self, samples: SampleTable, columns: Sequence[str]) -> Iterator[Any]:
         """Yield some columns of all samples. A wide table of text is parsed only once."""

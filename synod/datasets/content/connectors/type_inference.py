@@ -283,7 +283,8 @@ def convert_column(cells: Any, kind: str, thousands: str | None = None) -> Any:
     if kind != "string":
         cells = pc.utf8_trim_whitespace(cells)
     is_null = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, NULL_VALUES)
-    cells = pc.if_else(is_null, pa.scalar(None, pa.string()), cells)
+    if pc.any(is_null).as_py():
+        cells = pc.if_else(is_null, pa.scalar(None, pa.string()), cells)
     if kind in {"int64", "double", COMMA}:
         cells = strip_thousands(cells, thousands)
     if kind == COMMA:
