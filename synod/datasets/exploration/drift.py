@@ -44,6 +44,10 @@ EXPLAINED_SHARE_MIN: Final = 0.8
 _AMOUNT: Final = r"^[$€£¥]? ?(?P<number>[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?) ?(?:[%$€£¥]| [A-Za-z. ]{1,12})?$"
 _THOUSANDS: Final = r"^\D*\d{1,3}(,\d{3})+(\.\d*)?\D*$"
 _SECONDS_END: Final = len("YYYY-MM-DD HH:MM:SS")
+_MAY_START_BLANK: Final = np.array(
+    [not "!" <= first <= "~" or any(each.startswith(first) for each in MISSING) for first in map(chr, range(256))]
+)
+"""By byte, whether it may be the first one of whitespace or of a placeholder in UTF-8."""
 
 _CountAll: TypeAlias = Callable[[], NDArray[np.int64]]
 
@@ -72,32 +76,34 @@ class _Reservoir:
 
     def add(self, cells: Any, draws: NDArray[np.float64]) -> None:
         """Count a batch, whose rows have each drawn a number between 0 and 1."""
-        if self._kind == pa.string():
-            cells = self._clear_blanks(pc.utf8_trim_whitespace(cells))
-        self._rows, self._missing = self._rows + len(cells), self._missing + cells.null_count
-        if _is_opaque(self._kind) or cells.null_count == len(cells):
+        blanks = self._find_blanks(cells) if self._kind == pa.string() else np.zeros(0, int)
+        missing = cells.null_count + len(blanks)
+        self._rows, self._missing = self._rows + len(cells), self._missing + missing
+        if _is_opaque(self._kind) or missing == len(cells):
             return
-        rows = np.flatnonzero(draws < self._share)
+        is_chosen = draws < self._share
+        is_chosen[blanks] = False
         if cells.null_count:
-            rows = rows[np.asarray(cells.is_valid().take(rows))]
+            is_chosen &= np.asarray(cells.is_valid())
+        rows = np.flatnonzero(is_chosen)
         cells, lengths = cells.take(rows), np.zeros(len(rows))
         if self._kind == pa.string():
+            cells = pc.utf8_trim_whitespace(cells)
             lengths = np.asarray(pc.utf8_length(cells), float)
             cells = pc.utf8_slice_codeunits(cells, 0, TEXT_CHARACTERS_MAX)
         self._kept.append(pa.table({"value": cells, "length": lengths, "draw": draws[rows]}))
         if sum(map(len, self._kept)) > 2 * SAMPLE_ROWS:
             self._kept = [self._chosen()]
 
-    def _clear_blanks(self, text: Any) -> Any:
-        """Make missing text null, and count the placeholders that remain."""
-        is_blank = pc.is_in(text, pa.array(["", *MISSING]))
-        if not (found := is_blank.true_count):
-            return text
+    def _find_blanks(self, text: Any) -> NDArray[np.intp]:
+        """Return the rows whose text stands for a missing value, and count the other placeholders."""
+        rows = _find_possible_blanks(text)
+        trimmed = pc.utf8_trim_whitespace(text.take(rows))
+        spelling = np.asarray(pc.index_in(trimmed, pa.array(["", *MISSING])).fill_null(-1))
         # NA is missing among the numbers of the other version, also if an odd cell has made this one text.
-        if self._is_text_in_both:
-            is_blank = pc.equal(text, "")
-            self._placeholders += found - is_blank.true_count
-        return pc.if_else(is_blank, None, text)
+        is_blank = spelling == 0 if self._is_text_in_both else spelling >= 0
+        self._placeholders += int(np.count_nonzero((spelling > 0) & ~is_blank))
+        return rows[is_blank]
 
     @property
     def _share(self) -> float:
@@ -114,6 +120,16 @@ class _Reservoir:
         lengths = np.asarray(chosen["length"]) if self._kind == pa.string() else np.zeros(0)
         values = chosen["value"].combine_chunks()
         return _Cells(values, lengths, self._missing / rows, self._placeholders / rows, is_complete=self._share >= 1)
+
+
+def _find_possible_blanks(text: Any) -> NDArray[np.intp]:
+    """Return the rows of an array of strings that may be blank or placeholders. Their first byte rules out most."""
+    _, offset_buffer, content = text.buffers()
+    if not (len(text) and content):
+        return np.arange(len(text))
+    offsets = np.frombuffer(offset_buffer, np.int32, len(text) + 1, 4 * text.offset)
+    firsts = np.frombuffer(content, np.uint8).take(offsets[:-1], mode="clip")
+    return np.flatnonzero(_MAY_START_BLANK.take(firsts) | (offsets[:-1] == offsets[1:]))
 
 
 class _View(NamedTuple):
@@ -281,12 +297,19 @@ def _as_numbers(values: Any, other: Any) -> NDArray[np.float64] | None:
     if values.type != pa.string():
         return None
     values = _without_placeholders(values)
-    has_thousands = pc.match_substring_regex(values, _THOUSANDS)
-    values = pc.if_else(has_thousands, pc.replace_substring(values, ",", ""), pc.replace_substring(values, ",", "."))
-    numbers = pc.struct_field(pc.extract_regex(values, _AMOUNT), "number").drop_null()
-    if not len(numbers) or len(numbers) < NUMERIC_SHARE_MIN * len(values):
+    # If none of these is an amount, too few values remain.
+    if not len(_extract_amounts(values[: math.ceil((1 - NUMERIC_SHARE_MIN) * len(values)) + 1])):
+        return None
+    if len(numbers := _extract_amounts(values)) < NUMERIC_SHARE_MIN * len(values):
         return None
     return np.asarray(pc.utf8_ltrim(numbers, "+").cast(pa.float64()))
+
+
+def _extract_amounts(text: Any) -> Any:
+    """Return ``1200`` for ``$1,200``, still as text. Cells that are no amounts are left out."""
+    has_thousands = pc.match_substring_regex(text, _THOUSANDS)
+    text = pc.if_else(has_thousands, pc.replace_substring(text, ",", ""), pc.replace_substring(text, ",", "."))
+    return pc.struct_field(pc.extract_regex(text, _AMOUNT), "number").drop_null()
 
 
 def _as_text(values: Any, other: Any) -> Any:

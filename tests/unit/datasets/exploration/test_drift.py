@@ -6,6 +6,7 @@ import json
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from replica.client import connect
@@ -13,6 +14,7 @@ from synod.cli.datasets.diff_limits import Limits, check_limits
 from synod.datasets.checks.results import verdict_of
 from synod.datasets.exploration import category_counts, diff, drift, record
 from synod.datasets.exploration.distances import kolmogorov_smirnov, total_variation
+from synod.datasets.missing_values import MISSING
 from synod.metadata import Metadata
 from tests.support.docs import DOCS
 from tests.unit.cli.datasets.cli_support import run
@@ -246,3 +248,35 @@ def test_another_limit_or_baseline_does_not_replace_a_failed_check(run, tmp_path
     run("diff", "d@1.1.0", "d@latest", "--max-row-change", "0.1")
     with connect(f"file:{tmp_path / 'store'}") as store:
         assert [each.result for each in Metadata(store).checks("d@1.2.0")] == ["failed", "passed", "passed"]
+
+
+def test_only_sampled_cells_and_possible_placeholders_are_trimmed(directory, monkeypatch):
+    monkeypatch.setattr(drift, "SAMPLE_ROWS", 100)
+    trimmed, trim = [], pc.utf8_trim_whitespace
+    monkeypatch.setattr(pc, "utf8_trim_whitespace", lambda cells: trimmed.append(len(cells)) or trim(cells))
+    cells = ["red", "green "] * 5000
+    assert compare(directory, cells, cells).distance == 0
+    assert sum(trimmed) < 1000
+
+
+def test_text_without_amounts_is_not_parsed_to_its_end(directory, monkeypatch):
+    parsed, extract = [], pc.extract_regex
+    monkeypatch.setattr(pc, "extract_regex", lambda cells, regex: parsed.append(len(cells)) or extract(cells, regex))
+    compare(directory, ["red"] * 1000, ["red"] * 1000)
+    assert sum(parsed) < 200
+    amounts = [f"{n} kg" for n in range(900)]
+    assert compare(directory, ["red"] * 100 + amounts, ["red"] * 100 + amounts[:300] * 3).summary.startswith("median")
+
+
+@pytest.mark.parametrize("start", [0, 3])
+def test_every_spelling_of_a_missing_value_is_counted(start):
+    blanks = [None, "", *(chr(n) for n in range(0x3001) if chr(n).isspace())]
+    placeholders = [f"{space}{each}{space}" for each in MISSING for space in ("", " ", "\t", "\u2003")]
+    cells = pa.array(["x"] * start + [*blanks, *placeholders, "Nora", " a ", "\u00e9", ""])[start:]
+    for is_text, shown in ((True, len(placeholders)), (False, 0)):
+        reservoir = drift._Reservoir(pa.string(), is_text_in_both=is_text)
+        reservoir.add(cells, np.zeros(len(cells)))
+        found = reservoir.finish()
+        assert found.values.to_pylist()[shown:] == ["Nora", "a", "\u00e9"]
+        assert found.missing_share == (len(cells) - shown - 3) / len(cells)
+        assert found.placeholder_share == shown / len(cells)
