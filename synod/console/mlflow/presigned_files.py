@@ -17,7 +17,7 @@ from typing import Final
 
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.mlflow.run_paths import ProxyPaths
-from synod.console.mlflow.uploads import Upload
+from synod.console.mlflow.uploads import DIGEST_WAIT_S, Upload
 from synod.console.mlflow.version_copies import parse_group
 from synod.filestore.errors import Changed, NoData
 from synod.metadata.mlflow.api.errors import MlflowError, not_found
@@ -48,7 +48,7 @@ class PresignedFile:
     async def complete(self, pending: Upload, etags: Sequence[str]) -> None:
         """Store and record the file at the place that its path has now."""
         try:
-            await pending.replace(lambda path: self._write(etags, path), prepare=self._prepare)
+            await pending.replace(lambda path: self._write(etags, path), DIGEST_WAIT_S, self._prepare)
         except Changed:
             raise MlflowError(
                 "RESOURCE_CONFLICT",

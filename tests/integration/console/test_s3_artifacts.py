@@ -111,7 +111,7 @@ async def test_an_unfinished_presigned_upload_is_removed(proxy, s3_url, monkeypa
 @pytest.mark.usefixtures("proxy")
 @pytest.mark.parametrize("presigned", [True, False])
 async def test_the_stock_client_transfers_a_run(secured, tmp_path, monkeypatch, s3_url, presigned):
-    monkeypatch.setattr("synod.console.mlflow.presigned.DIGEST_WAIT_S", None)
+    monkeypatch.setattr("synod.console.mlflow.presigned_files.DIGEST_WAIT_S", None)
     program = Path(__file__).parent / "mlflow/programs/transfer_files.py"
     environment = {f"MLFLOW_ENABLE_PROXY_MULTIPART_{way}": str(presigned) for way in ("UPLOAD", "DOWNLOAD")}
     environment["MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE"] = str(16 << 20)
