@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -78,3 +79,17 @@ def restored_connection_variables():
     for name in names:
         os.environ.pop(name, None)
     os.environ.update(before)
+
+
+class _SnapshotDict(dict):
+    def __iter__(self):
+        return iter(list(self.keys()))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def thread_safe_memory_storage():
+    """Let threads share ``memory://``. To open a file, fsspec iterates over all names while others may add one."""
+    with pytest.MonkeyPatch.context() as patch:
+        if find_spec("fsspec"):
+            patch.setattr("fsspec.implementations.memory.MemoryFileSystem.store", _SnapshotDict())
+        yield
