@@ -41,9 +41,8 @@ POLL_S: Final = 0.05
 FREE_BYTES_MIN: Final = 24 << 20
 """What the child leaves of the group's limit, for the replica's next allocations and for pages of files."""
 
-
 COLLECTION_THRESHOLD: Final = 50_000
-"""Above the tuples of a page, which have no cycles. Python's default spends a seventh of a backup on visiting them."""
+"""Exceeds the tuples of a page, which have no cycles. With Python's default, collections take a seventh of a scan."""
 
 
 def _lower_priority() -> None:
