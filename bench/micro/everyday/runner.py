@@ -5,9 +5,10 @@ from __future__ import annotations
 import argparse
 import reprlib
 import tempfile
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.micro.everyday.loop_probe import probing_loops
 from bench.micro.everyday.meter import Meter
@@ -18,6 +19,14 @@ from bench.micro.everyday.task import Call, Group, Step, Task
 from bench.micro.micro_metadata.scale import log
 
 
+class _Run(NamedTuple):
+    """One measurement of a task."""
+
+    site: Site
+    step: Step
+    size: int
+
+
 def scale_sizes(task: Task, scale: float) -> tuple[int, int]:
     """Return a task's usual and large size."""
     usual = task.size and max(1, round(task.size * scale / SIZE_FACTOR))
@@ -25,54 +34,76 @@ def scale_sizes(task: Task, scale: float) -> tuple[int, int]:
 
 
 def run_group(group: Group, options: argparse.Namespace, *, has_peer: bool) -> list[Row]:
-    """Measure a group's tasks at the usual sizes, and then on new servers at the large ones."""
+    """Measure a group's tasks. Each system has servers for the usual sizes, and others for the large ones."""
     rows = [
         Row(task.name, task.title, scale_sizes(task, options.scale), group.peer if has_peer and task.peer else "")
         for task in group.tasks
     ]
     starts = {SYNOD: group.start_synod} | ({group.peer: group.start_peer} if any(row.peer for row in rows) else {})
-    settings = {"seed": options.seed, "replicas": options.replicas, "mlflow": options.mlflow}
-    for stage in (0, 1) * group.repetitions:
-        with tempfile.TemporaryDirectory(prefix="synod-micro-") as directory, ExitStack() as stack:
-            Path(directory).chmod(0o711)  # PostgreSQL may run as another user
-            sites = {system: Site(system, Path(directory, system), stack, **settings) for system in starts}
-            for system, start in starts.items():
-                start(sites[system])
+    for _ in range(group.repetitions):
+        with _running_sites(starts, options) as usual, _running_sites(starts, options) as large:
             for number, (task, row) in enumerate(zip(group.tasks, rows, strict=True)):
-                steps = {sites[SYNOD]: task.run} | ({sites[row.peer]: task.peer} if row.peer and task.peer else {})
+                steps = {SYNOD: task.run} | ({row.peer: task.peer} if row.peer and task.peer else {})
+                # A shared host's speed drifts within minutes. So the runs whose costs are divided are neighbours:
+                # Synod's two sizes, and the large size on both systems.
+                runs = [_Run(usual[system], steps[system], row.sizes[0]) for system in reversed(steps)]
+                runs += [_Run(large[system], steps[system], row.sizes[1]) for system in steps]
                 if not row.error:
-                    _fill_row(row, task, steps, row.sizes[stage], is_peer_first=bool(number % 2))
+                    _fill_row(row, task, runs, is_reversed=bool(number % 2))
     for row in rows:
         row.costs = {system: [median_cost(each[::2]), median_cost(each[1::2])] for system, each in row.costs.items()}
     return rows
 
 
-def _fill_row(row: Row, task: Task, steps: Mapping[Site, Step], size: int, *, is_peer_first: bool) -> None:
-    """Add each system's cost at one size to the row, or replace its costs by an error."""
-    sites: Sequence[Site] = list(steps)
-    site = sites[0]
+@contextmanager
+def _running_sites(
+    starts: Mapping[str, Callable[[Site], object]], options: argparse.Namespace
+) -> Iterator[dict[str, Site]]:
+    settings = {"seed": options.seed, "replicas": options.replicas, "mlflow": options.mlflow}
+    with tempfile.TemporaryDirectory(prefix="synod-micro-") as directory, ExitStack() as stack:
+        Path(directory).chmod(0o711)  # PostgreSQL may run as another user
+        sites = {system: Site(system, Path(directory, system), stack, **settings) for system in starts}
+        for system, start in starts.items():
+            start(sites[system])
+        yield sites
+
+
+def _fill_row(row: Row, task: Task, runs: Sequence[_Run], *, is_reversed: bool) -> None:
+    """Add the costs of the runs to the row, in their order, or replace its costs by an error.
+
+    Nothing happens between the measurements: the inputs are stored before the first, and the results are checked
+    after the last.
+    """
+    run = runs[0]
     try:
-        facts = {}
-        for site in sites:
-            facts[site] = site.once(task.given, size) | {"name": task.name}
-        expected = task.expected if isinstance(task.expected, bool) else facts[sites[0]][task.expected]
-        for site in reversed(sites) if is_peer_first else sites:
-            output, cost = _measure(site, steps[site], facts[site], is_offline=task.is_offline)
-            result = task.read(site, facts[site] | {"output": output}) if task.read else output
+        facts, outputs, costs = dict[_Run, Facts](), dict[_Run, object](), dict[_Run, Cost]()
+        for run in runs:
+            facts[run] = run.site.once(task.given, run.size) | {"name": task.name}
+            _prepare(run)
+        for run in reversed(runs) if is_reversed else runs:
+            outputs[run], costs[run] = _measure(run.site, run.step, facts[run], is_offline=task.is_offline)
+        own_facts = {run.size: facts[run] for run in runs if run.site.system == SYNOD}
+        for run in runs:
+            expected = task.expected if isinstance(task.expected, bool) else own_facts[run.size][task.expected]
+            result = task.read(run.site, facts[run] | {"output": outputs[run]}) if task.read else outputs[run]
             if result != expected:
                 raise TaskFailed(f"the result is {reprlib.repr(result)}, and not {reprlib.repr(expected)}")
-            row.costs.setdefault(site.system, []).append(cost)
-            log(f"{task.name}, size {size:,}, {site.system}: {cost.cpu_s:.2f} CPU s")
+            row.costs.setdefault(run.site.system, []).append(costs[run])
+            log(f"{task.name}, size {run.size:,}, {run.site.system}: {costs[run].cpu_s:.2f} CPU s")
     except Exception as error:  # noqa: BLE001 - the other tasks still run, and the benchmark fails at its end
-        row.costs, row.error = {}, f"{site.system}, size {size:,}: {type(error).__name__}: {error}"
+        row.costs, row.error = {}, f"{run.site.system}, size {run.size:,}: {type(error).__name__}: {error}"
         log(f"{task.name} FAILED: {row.error}")
+
+
+def _prepare(run: _Run) -> None:
+    """Start the client, and wait until the servers are idle."""
+    run.site.start_client(run.step.function if isinstance(run.step, Call) else commands.run)
+    run.site.take_snapshots()  # no task pays for the work that an earlier one has deferred
+    Meter(run.site.servers).read_when_idle()
 
 
 def _measure(site: Site, step: Step, facts: Facts, *, is_offline: bool) -> tuple[object, Cost]:
     servers, replicas = ([], {}) if is_offline else (site.servers, site.own_replicas)
-    site.start_client(step.function if isinstance(step, Call) else commands.run)
-    site.take_snapshots()  # no task pays for the work that an earlier one has deferred
-    Meter(site.servers).read_when_idle()
     site.client_usage.clear()
     with probing_loops(replicas) as longest_iterations_s:
         meter = Meter(servers)

@@ -59,7 +59,7 @@ def test_a_task_has_no_figures_if_either_system_fails_or_gives_another_result():
         ("", [2, 2]),
         ("Synod, size 20: TaskFailed: the result is 2, and not 20", []),
         ("etcd, size 20: TaskFailed: the result is 2, and not 20", []),
-        ("Synod, size 2: TaskFailed: false exited with status 1: ", []),
+        ("Synod, size 20: TaskFailed: false exited with status 1: ", []),
     ]
 
 
@@ -77,3 +77,28 @@ def test_a_repeated_group_gives_the_median_of_each_size_and_the_longest_iteratio
     (row,) = run_group(group, argparse.Namespace(scale=1, seed=1, replicas=1, mlflow=""), has_peer=False)
     assert row.costs == {"Synod": [Cost(2, 0, 100, 70), Cost(30, 0, 100, 90)]}
     assert len(directories) == 6
+
+
+def test_the_runs_whose_costs_are_divided_are_neighbours_with_no_other_work_between_them(monkeypatch):
+    events = []
+
+    def record(kind, site, size):
+        events.append((kind, site.system, size))
+        return size
+
+    monkeypatch.setattr(
+        runner, "_measure", lambda site, _, facts, **__: (record("run", site, facts["size"]), Cost(facts["size"], 0, 1))
+    )
+
+    def task(name):
+        def given(site, size):
+            return {"stored": record("given", site, size)}
+
+        return Task(name, "", 20, given, nothing, nothing, lambda site, facts: record("read", site, facts["output"]))
+
+    group = Group("etcd", nothing, nothing, [task("cli-first"), task("cli-second")])
+    rows = run_group(group, argparse.Namespace(scale=1, seed=1, replicas=1, mlflow=""), has_peer=True)
+    assert [kind for kind, *_ in events] == (["given"] * 4 + ["run"] * 4 + ["read"] * 4) * 2
+    order = [("etcd", 2), ("Synod", 2), ("Synod", 20), ("etcd", 20)]
+    assert [(system, size) for kind, system, size in events if kind == "run"] == order + order[::-1]
+    assert [(row.growth(), row.growth("etcd")) for row in rows] == [(10, 10)] * 2
