@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from replica.wire.v1 import admin_pb2
+from deploy.administration.messages import admin_pb2
 
 if TYPE_CHECKING:  # grpcio is slow to import, and commands that work offline never call it
     import grpc

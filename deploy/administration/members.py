@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from deploy.administration import admin
-from replica.wire.v1 import admin_pb2
+from deploy.administration.messages import admin_pb2
 
 STATUS_TIMEOUT_S: Final = 2.0
 

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from deploy.administration import admin
 from deploy.administration.members import ChangeRejected, Members
+from deploy.administration.messages import admin_pb2
 from replica.node.config import NodeConfig
 from replica.node.config.replacements import record_contacts
 from replica.node.errors import NodeFailure
 from replica.node.startup import format_errors, format_seeded
 from replica.storage.data_directory import creating
-from replica.wire.v1 import admin_pb2
 
 
 def prepare_replacement(

@@ -8,13 +8,13 @@ from contextlib import suppress
 
 from deploy.administration import admin
 from deploy.administration.members import ChangeInDoubt, ChangeRejected, Members, ProtocolSwitch
+from deploy.administration.messages import admin_pb2
 from deploy.configuration.layout import ReplicaLayout
 from deploy.drivers import Driver
 from deploy.local_cluster.directory import ClusterDirectory, ClusterError, absolute_name, cluster_errors
 from deploy.local_cluster.network import ClusterNetwork
 from deploy.local_cluster.supervisor import Supervisor
 from replica.consensus.interface import Configuration, ConfigurationError, Member
-from replica.wire.v1 import admin_pb2
 
 ProtocolOptions = Mapping[str, int | float | str | bool]
 

@@ -21,11 +21,11 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from deploy.administration import admin
+from deploy.administration.messages import admin_pb2
 from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.drivers import Driver, DriverError, relay_control
 from deploy.emulation import netem, relay
 from deploy.emulation.topology import OneWayLink, Topology
-from replica.wire.v1 import admin_pb2
 
 Shaping: TypeAlias = Literal["auto", "netem", "relay", "transport", "none"]
 

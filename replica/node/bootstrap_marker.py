@@ -16,15 +16,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from replica.storage.disk.files import make_directory, write_file
 from replica.storage.markers import Marker
 
 from .config import NodeConfig
 from .config.validation import CONFIG_MAP_MARKER
-from .config_map_marker import ConfigMapMarker
 from .errors import BadDataDirectory
+
+if TYPE_CHECKING:
+    from .config_map_marker import ConfigMapMarker
 
 LOST_DATA_REMEDY: Final = (
     "If its volume is not mounted, mount it. If its data is lost, replace the member (`synod member replace`), or "
@@ -86,12 +88,14 @@ def create_before_serving(config: NodeConfig) -> None:
 
 def create_after_start(config: NodeConfig) -> None:
     """Create the marker that `create_before_serving` may have left out. Blocks, and raises `OSError`."""
-    if isinstance(marker := _marker_of(config), ConfigMapMarker):
+    if not isinstance(marker := _marker_of(config), FileMarker):
         _create_if_absent(marker)
 
 
 def _marker_of(config: NodeConfig) -> FileMarker | ConfigMapMarker:
     if found := CONFIG_MAP_MARKER.fullmatch(config.bootstrap_marker):
+        from .config_map_marker import ConfigMapMarker  # HTTP and TLS are slow to import
+
         return ConfigMapMarker(found["name"], found["key"])
     return FileMarker(Path(config.bootstrap_marker))
 

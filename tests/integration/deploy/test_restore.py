@@ -282,7 +282,8 @@ def test_restoring_a_replica_does_not_import_the_code_that_runs_one():
 def test_restoring_a_cluster_imports_no_client():
     program = (
         "import sys; from synod.cli import main; main(standalone_mode=False); "
-        "sys.exit(' '.join({'asyncio', 'grpc', 'replica.client'} & sys.modules.keys()) or 0)"
+        "slow = {'asyncio', 'google.protobuf', 'grpc', 'http.client', 'replica.client', 'ssl'}; "
+        "sys.exit(' '.join(slow & sys.modules.keys()) or 0)"
     )
     subprocess.run(
         [sys.executable, "-c", program, *["restore", "backup", "--folder", "new", "--base-port", "0"]], check=True
