@@ -110,11 +110,12 @@ class PresignedTransfers:
         return {"url": url, "headers": {}, "file_size": entry.size}
 
     def _find_file(self, store: MlflowStore, request: _Upload) -> PresignedFile:
-        if match := _UPLOAD_ID.fullmatch(require("upload_id", request.upload_id)):
-            mark, origin = _mark_of(store, request, match[1]), check_path(unquote(match[2]))
-            return PresignedFile(self._root, store, mark=mark, origin=origin, upload=match[3])
-        # An earlier release has begun it at the real key, with the id in S3 alone.
-        return PresignedFile(self._root, store, mark=secrets.token_hex(16), origin=None, upload=request.upload_id)
+        if (match := _UPLOAD_ID.fullmatch(require("upload_id", request.upload_id))) is None:
+            raise invalid(
+                "The upload's id was not issued by this release of Synod. Nothing was stored: upload the file again."
+            )
+        mark, origin = _mark_of(store, request, match[1]), check_path(unquote(match[2]))
+        return PresignedFile(self._root, store, mark=mark, origin=origin, upload=match[3])
 
 
 def _mark_of(store: MlflowStore, request: _Upload, nonce: str) -> str:

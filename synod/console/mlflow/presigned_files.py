@@ -34,16 +34,16 @@ class PresignedFile:
 
     Args:
         mark: see `StoredObject.mark`. It is derived from the client's authorized path.
-        origin: as the client has returned it, not yet verified; empty for a staged file, and None if it is unknown.
+        origin: as the client has returned it, not yet verified; empty for a staged file.
         upload: its id in S3.
     """
 
-    def __init__(self, root: ArtifactRoot, store: MlflowStore, *, mark: str, origin: str | None, upload: str) -> None:
+    def __init__(self, root: ArtifactRoot, store: MlflowStore, *, mark: str, origin: str, upload: str) -> None:
         assert root.s3 is not None
         self._s3 = root.s3
         self._root, self._store, self._backend = root, store, store.metadata.backend
-        self._mark, self._upload, self._is_staged = mark, upload, origin == ""
-        self._origin = root.s3.staging_path(mark) if self._is_staged else origin or ""
+        self._mark, self._upload, self._is_staged = mark, upload, not origin
+        self._origin = origin or root.s3.staging_path(mark)
 
     async def complete(self, pending: Upload, etags: Sequence[str]) -> None:
         """Store and record the file at the place that its path has now."""
@@ -67,7 +67,6 @@ class PresignedFile:
 
     async def _verify_origin(self, path: str) -> None:
         """Raise `MlflowError` unless the client's path, whose place is ``path``, may have stood for the origin."""
-        self._origin = self._origin or path
         paths = ProxyPaths(self._root, self._store, self._backend.db.newest_revision)
         if not (self._is_staged or self._origin == path or await paths.is_same_file(self._origin, path)):
             raise not_found("There is no such upload to this path. Nothing was changed.")

@@ -222,7 +222,7 @@ print(open(mlflow.artifacts.download_artifacts("models:/net/1", dst_path="copy")
 async def test_presigned_transfers_obey_roles_and_prefixes(site, tmp_path_factory, monkeypatch):
     await add_user(site.admin.auth, "reader", "read", "a/")
     reader, routes = password_token("reader", "secret"), FILES.removesuffix("/artifacts")
-    upload = {"path": "new", "upload_id": "1", "parts": [{"part_number": 1, "etag": "1"}]}
+    upload = {"path": "new", "upload_id": f"{0:032}::1", "parts": [{"part_number": 1, "etag": "1"}]}
     with ExitStack() as stack:
         url = await asyncio.to_thread(stack.enter_context, s3_server(tmp_path_factory.mktemp("s3")))
         monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": url})

@@ -298,7 +298,7 @@ except mlflow.MlflowException as error:
             )
             assert output.split("result ")[1:] == ["good\n", "good\n", "PERMISSION_DENIED\n"]
             http, path = team.writer.http, team.path_of(team.reader.md.resolve(ALIAS))
-            proxy, upload = "/api/2.0/mlflow-artifacts", {"path": "weights", "upload_id": "1"}
+            proxy, upload = "/api/2.0/mlflow-artifacts", {"path": "weights", "upload_id": f"{0:032}::1"}
             for step in ("create", "complete", "abort"):
                 body = upload | {"parts": [{"part_number": 1, "etag": "1"}]}
                 assert http.post(f"{proxy}/mpu/{step}/{path}", json=body).status_code == 403

@@ -198,13 +198,15 @@ async def test_a_blocked_file_is_never_replaced(files, storage, uri, is_there_fi
     assert storage.files()[key_of(uri, "file")] == len(b"other")
 
 
-async def test_an_upload_is_completed_only_for_its_path_also_with_the_id_of_an_earlier_release(files, storage, uri):
+async def test_an_upload_is_completed_only_for_its_path_and_with_its_whole_id(files, storage, uri):
     request = await send(files, uri, "new", b"new")
     for step in ("complete", "abort"):
         with pytest.raises(Refused, match="404"):
             await call(files, step, uri, request | {"path": "other"})
+        with pytest.raises(Refused, match=r"400 .*Nothing was stored: upload the file again"):
+            await call(files, step, uri, request | {"upload_id": request["upload_id"].split(":", 2)[2]})
     assert key_of(uri, "new") not in storage.files()
-    await call(files, "complete", uri, request | {"upload_id": request["upload_id"].split(":", 2)[2]})
+    await call(files, "complete", uri, request)
     assert await files.proxied(uri) == {"new": b"new"}
 
 
