@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeGuard
 
 import msgspec
@@ -546,10 +547,16 @@ def has_stated_scores(version: Artifact) -> bool:
     return SCORING_PROPERTY in version.custom
 
 
+def detail_of(custom: Mapping[str, Any], field: str) -> str:
+    """Return a text field of `DETAILS_PROPERTY`, or an empty string. A user may give that property any value."""
+    details = custom.get(DETAILS_PROPERTY)
+    value = details.get(field) if isinstance(details, dict) else None
+    return value if isinstance(value, str) else ""
+
+
 def author_of(version: Artifact) -> str:
     """Return who created a model version, if the cluster or MLflow's server has authenticated them."""
-    details = version.custom.get(DETAILS_PROPERTY)
-    author = version.custom.get(AUTHOR_PROPERTY) or (details.get("user_id") if isinstance(details, dict) else "")
+    author = version.custom.get(AUTHOR_PROPERTY) or detail_of(version.custom, "user_id")
     return author if isinstance(author, str) else ""
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote, unquote_plus
 
 from synod.filestore.drivers import is_chained
 from synod.filestore.sources import absolute_uri, local_path
-from synod.metadata.model import DETAILS_PROPERTY, Artifact
+from synod.metadata.model import Artifact, detail_of
 from synod.metadata.model.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
@@ -46,9 +46,7 @@ def to_proxied(uri: str) -> str:
 
 def served_uri(model: Artifact) -> str:
     """Return a logged model's URI. One at a proxy's HTTP URL has none until it moves; see `to_proxied`."""
-    details = model.custom.get(DETAILS_PROPERTY)
-    url = str(details.get("artifact_uri", "")) if isinstance(details, dict) else ""
-    return model.uri or proxied_uri(served_path(url) or "")
+    return model.uri or proxied_uri(served_path(detail_of(model.custom, "artifact_uri")) or "")
 
 
 def has_relative_part(uri: str) -> bool:

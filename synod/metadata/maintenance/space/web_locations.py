@@ -8,11 +8,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from synod.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, AnyObject, Artifact, Execution
+from synod.metadata.model import ARTIFACT_URI, AnyObject, Artifact, Execution, detail_of
+from synod.metadata.objects.properties import DETAILS_LOCATIONS
 from synod.metadata.storage.file_paths import Reference, parse_reference
 
 _OWNER: Final = re.compile(r"(?<=/)(?:m-)?[0-9a-f]{32}(?![^/?#])")
-_LOCATIONS: Final = ("artifact_uri", "source", "storage_location")
 
 
 def find_run_directories(run: Execution) -> list[str]:
@@ -23,8 +23,7 @@ def find_run_directories(run: Execution) -> list[str]:
 
 def find_url_references(artifact: AnyObject) -> list[Reference]:
     """Return the file groups that a logged model or a version without a URI of its own may need."""
-    details = artifact.custom.get(DETAILS_PROPERTY)
-    if not isinstance(artifact, Artifact) or artifact.uri or not isinstance(details, dict):
+    if not isinstance(artifact, Artifact) or artifact.uri:
         return []
-    names = (name for field in _LOCATIONS for name in _OWNER.findall(str(details.get(field, ""))))
+    names = (name for field in DETAILS_LOCATIONS for name in _OWNER.findall(detail_of(artifact.custom, field)))
     return [each for name in names if (each := parse_reference(f"/{name}/artifacts", literal=True))]

@@ -14,7 +14,15 @@ from typing import Any, Final, Literal, TypeAlias
 
 from synod.metadata.assets.media_names import parse_media_name
 from synod.metadata.backend import Backend
-from synod.metadata.model import DETAILS_PROPERTY, FILE_TYPE, LOGGED_MODEL_TYPE, MODEL_TYPE, Artifact, Execution
+from synod.metadata.model import (
+    DETAILS_PROPERTY,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    Artifact,
+    Execution,
+    detail_of,
+)
 from synod.metadata.storage.batching import batched
 from synod.metadata.storage.codec import decode_object
 from synod.metadata.storage.id_scan import distinct_ids
@@ -130,8 +138,7 @@ def run_of_trace(metadata: Mapping[str, str]) -> str:
 
 def run_of_logged_model(custom: Mapping[str, Any]) -> str:
     """Return MLflow's id of the run that a logged model names as its source, or an empty string."""
-    details = custom.get(DETAILS_PROPERTY)
-    return str(details.get("source_run_id") or "") if isinstance(details, dict) else ""
+    return detail_of(custom, "source_run_id")
 
 
 def logged_model_uris(uri: str, custom: Mapping[str, Any]) -> list[str]:
