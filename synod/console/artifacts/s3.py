@@ -37,7 +37,8 @@ DOWNLOAD_URL_LIFETIME_S: Final = 900
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}upload-"
 """Begins the name of a file at the top of the root that is yet to be copied to its path. No client can name it."""
 
-COPY_PART_BYTES: Final = 64 << 20
+COPY_PART_BYTES: Final = 16 << 20
+"""Small, so that a busy server copies the parts in flight within the read timeout. A retry adds to its load."""
 
 _MARK: Final = "synod-upload"
 """The user metadata that holds `StoredObject.mark`."""
