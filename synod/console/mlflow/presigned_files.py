@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from replica.client.errors import Overloaded
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.mlflow.run_paths import ProxyPaths
 from synod.console.mlflow.uploads import DIGEST_WAIT_S, Upload
@@ -72,9 +73,13 @@ class PresignedFile:
             raise not_found("There is no such upload to this path. Nothing was changed.")
 
     async def _prepare(self, path: str) -> None:
-        """Reserve the origin if the file has to pass through it."""
+        """Reserve the origin if the file has to pass through it. Raises `Overloaded` while another upload does."""
         await self._verify_origin(path)
-        if self._is_staged or self._origin == path or await asyncio.to_thread(self._s3.head, self._origin) is not None:
+        if self._is_staged or self._origin == path:
+            return
+        if (found := await asyncio.to_thread(self._s3.head, self._origin)) is not None:
+            if found.mark not in {"", self._mark} and await self._is_reserved():  # clients repeat the call on this
+                raise Overloaded("another upload to the same path is being completed, and this one was not stored yet")
             return
         backend, file = self._backend, parse_group(self._root.uri_of(self._origin))
         reading = TransactionBuilder(backend.db, reading=True, revision=backend.db.newest_revision)
@@ -99,12 +104,13 @@ class PresignedFile:
 
     async def _remove_origin(self, path: str) -> None:
         """Remove the file that was there only to be copied. One that an earlier call has stored in place must stay."""
-        if self._origin == path:
+        if self._origin == path or not (self._is_staged or await self._is_reserved()):
             return
-        if not self._is_staged:
-            db, key = self._backend.db, self._backend.keys.retirement(parse_group(self._root.uri_of(self._origin)))
-            retirement = await db.get_key(key, db.newest_revision)
-            if retirement is None or retirement.value != _RESERVED:
-                return
         if (file := await asyncio.to_thread(self._s3.head, self._origin)) and file.mark == self._mark:
             await asyncio.to_thread(self._s3.remove, self._origin)
+
+    async def _is_reserved(self) -> bool:
+        """Return True if a file at the origin is there only to be copied."""
+        db, key = self._backend.db, self._backend.keys.retirement(parse_group(self._root.uri_of(self._origin)))
+        retirement = await db.get_key(key, db.newest_revision)
+        return retirement is not None and retirement.value == _RESERVED

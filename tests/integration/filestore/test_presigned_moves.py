@@ -178,6 +178,41 @@ async def test_a_new_file_follows_its_path_once_although_the_client_retries_duri
     assert key_of(uri, "new") not in storage.files()
 
 
+@pytest.mark.parametrize("is_replacement", [False, True], ids=["a new file", "a replacement"])
+async def test_the_last_of_two_overlapping_uploads_wins(files, storage, uri, is_replacement):
+    if is_replacement:
+        await files.file("PUT", f"{uri}/file", b"old")
+    requests = {content: await send(files, uri, "file", content) for content in (b"rank 0", b"rank 1")}
+    for content, request in reversed(requests.items()):
+        await call(files, "complete", uri, request)
+        assert await files.proxied(uri) == {"file": content}
+    assert staged(storage) == []
+
+
+async def test_an_upload_is_retried_while_another_passes_through_the_same_origin(files, storage, uri):
+    first, second = [await send(files, uri, "file", content) for content in (b"rank 0", b"rank 1")]
+    await retire(files, uri, "file")
+    removing, answered = threading.Event(), threading.Event()
+
+    def pause(each):
+        if each.method == "DELETE":
+            removing.set()
+            assert answered.wait(60)
+
+    storage.server.refuse = pause
+    completion = asyncio.create_task(call(files, "complete", uri, first))
+    try:
+        assert await asyncio.to_thread(removing.wait, 60)
+        with pytest.raises(Refused, match=r"^429"):  # MLflow's client repeats the call on this
+            await call(files, "complete", uri, second)
+    finally:
+        answered.set()
+        await completion
+    await call(files, "complete", uri, second)
+    assert await files.proxied(uri) == {"file": b"rank 1"}
+    assert key_of(uri, "file") not in storage.files()
+
+
 @pytest.mark.parametrize(
     ("uri", "is_there_first"), [("run", True), ("model", True), ("model", False)], indirect=["uri"]
 )
