@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from replica.client.errors import Overloaded
 from synod.console.artifacts.root import ArtifactRoot
 from synod.console.mlflow.run_paths import ProxyPaths
 from synod.console.mlflow.uploads import DIGEST_WAIT_S, Upload
@@ -34,16 +35,16 @@ class PresignedFile:
 
     Args:
         mark: see `StoredObject.mark`. It is derived from the client's authorized path.
-        origin: as the client has returned it, not yet verified; empty for a staged file, and None if it is unknown.
+        origin: as the client has returned it, not yet verified; empty for a staged file.
         upload: its id in S3.
     """
 
-    def __init__(self, root: ArtifactRoot, store: MlflowStore, *, mark: str, origin: str | None, upload: str) -> None:
+    def __init__(self, root: ArtifactRoot, store: MlflowStore, *, mark: str, origin: str, upload: str) -> None:
         assert root.s3 is not None
         self._s3 = root.s3
         self._root, self._store, self._backend = root, store, store.metadata.backend
-        self._mark, self._upload, self._is_staged = mark, upload, origin == ""
-        self._origin = root.s3.staging_path(mark) if self._is_staged else origin or ""
+        self._mark, self._upload, self._is_staged = mark, upload, not origin
+        self._origin = origin or root.s3.staging_path(mark)
 
     async def complete(self, pending: Upload, etags: Sequence[str]) -> None:
         """Store and record the file at the place that its path has now."""
@@ -67,15 +68,18 @@ class PresignedFile:
 
     async def _verify_origin(self, path: str) -> None:
         """Raise `MlflowError` unless the client's path, whose place is ``path``, may have stood for the origin."""
-        self._origin = self._origin or path
         paths = ProxyPaths(self._root, self._store, self._backend.db.newest_revision)
         if not (self._is_staged or self._origin == path or await paths.is_same_file(self._origin, path)):
             raise not_found("There is no such upload to this path. Nothing was changed.")
 
     async def _prepare(self, path: str) -> None:
-        """Reserve the origin if the file has to pass through it."""
+        """Reserve the origin if the file has to pass through it. Raises `Overloaded` while another upload does."""
         await self._verify_origin(path)
-        if self._is_staged or self._origin == path or await asyncio.to_thread(self._s3.head, self._origin) is not None:
+        if self._is_staged or self._origin == path:
+            return
+        if (found := await asyncio.to_thread(self._s3.head, self._origin)) is not None:
+            if found.mark not in {"", self._mark} and await self._is_reserved():  # clients repeat the call on this
+                raise Overloaded("another upload to the same path is being completed, and this one was not stored yet")
             return
         backend, file = self._backend, parse_group(self._root.uri_of(self._origin))
         reading = TransactionBuilder(backend.db, reading=True, revision=backend.db.newest_revision)
@@ -100,12 +104,13 @@ class PresignedFile:
 
     async def _remove_origin(self, path: str) -> None:
         """Remove the file that was there only to be copied. One that an earlier call has stored in place must stay."""
-        if self._origin == path:
+        if self._origin == path or not (self._is_staged or await self._is_reserved()):
             return
-        if not self._is_staged:
-            db, key = self._backend.db, self._backend.keys.retirement(parse_group(self._root.uri_of(self._origin)))
-            retirement = await db.get_key(key, db.newest_revision)
-            if retirement is None or retirement.value != _RESERVED:
-                return
         if (file := await asyncio.to_thread(self._s3.head, self._origin)) and file.mark == self._mark:
             await asyncio.to_thread(self._s3.remove, self._origin)
+
+    async def _is_reserved(self) -> bool:
+        """Return True if a file at the origin is there only to be copied."""
+        db, key = self._backend.db, self._backend.keys.retirement(parse_group(self._root.uri_of(self._origin)))
+        retirement = await db.get_key(key, db.newest_revision)
+        return retirement is not None and retirement.value == _RESERVED
