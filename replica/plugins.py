@@ -8,6 +8,7 @@ so a plug-in that is installed while the process runs is found.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -21,14 +22,20 @@ PROTOCOL_GROUP: Final = "synod.protocols"
 
 def entry_points(*, group: str) -> metadata.EntryPoints:
     """Return the installed entry points of ``group``."""
-    return _scan(group, tuple(map(_directory_version, sys.path)))
+    return _select(group, tuple(map(_directory_version, sys.path)))
 
 
 @lru_cache(maxsize=16)
-def _scan(group: str, _path_version: object) -> metadata.EntryPoints:
+def _select(group: str, path_version: object) -> metadata.EntryPoints:
+    return _scan(path_version)(group=group)
+
+
+@lru_cache(maxsize=1)
+def _scan(_path_version: object) -> Callable[..., metadata.EntryPoints]:
+    """Read the entry points of all groups, and return the function that selects among them."""
     from importlib import metadata  # slow to import, and most commands look nothing up
 
-    return metadata.entry_points(group=group)
+    return metadata.entry_points().select
 
 
 def _directory_version(directory: str) -> tuple[str, int, int] | None:

@@ -24,9 +24,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from struct import Struct, unpack
-from typing import Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import msgspec
+
+if TYPE_CHECKING:
+    from .operations import KeyValue
 
 T = TypeVar("T")
 
@@ -63,6 +66,8 @@ pack_revision = REVISION.pack
 
 _pack_suffix = Struct(">2sq").pack
 """As a signed number, ``~revision`` has the bytes of ``NEWEST - revision``, and needs no long arithmetic."""
+
+_encode = msgspec.msgpack.Encoder().encode
 
 Version: TypeAlias = tuple[int, int, int, int, bytes]
 """One write of a key: revision, create revision, version number (0: it is deleted), lease, value."""
@@ -114,10 +119,15 @@ def record_keys(keys: Iterable[bytes], revision: int) -> list[bytes]:
     return [key.replace(b"\x00", b"\x00\xff") + suffix for key in keys]
 
 
-def record_keys_at(keys: list[bytes], revisions: list[int]) -> list[bytes]:
-    """Like `record_keys`, with a revision for each key."""
-    escaped = map(escape, keys) if b"\x00" in b"".join(keys) else keys
-    return [key + _pack_suffix(TERMINATOR, ~revision) for key, revision in zip(escaped, revisions, strict=True)]
+def history_records(items: Iterable[KeyValue]) -> list[tuple[bytes, bytes]]:
+    """Return a history record for each item, with that item as its only version."""
+    return [
+        (
+            item.key.replace(b"\x00", b"\x00\xff") + _pack_suffix(TERMINATOR, ~item.mod_revision),
+            _encode(((item.mod_revision, item.create_revision, item.version, item.lease, item.value),)),
+        )
+        for item in items
+    ]
 
 
 def key_of(record_key: bytes) -> bytes:

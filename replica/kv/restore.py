@@ -10,12 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-import msgspec
-
 from .export import StateRecord, settings_level
 from .features import BASE_KEY_BYTES_MAX, BASE_LEVEL, LEVEL_7, size_requirement, write_feature_level
 from .history_origin import HistoryOrigin, write_origin
-from .layout import HISTORY, record_keys_at
+from .layout import HISTORY, history_records
 from .leases import Leases
 from .machine import write_meta
 from .objects.machine import KEYS, NAMES
@@ -30,8 +28,6 @@ CHUNK_BYTES: Final = 2 << 20
 
 ENDED_TTL_MS: Final = 10_000
 """The TTL of a lease that a key refers to but the backup does not list."""
-
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class ImpossibleRevisions(ValueError):
@@ -74,12 +70,7 @@ def restore(
     quotas.reindex()
     for page in filter(None, pages):
         check_revisions(page, revision)
-        keys = [item.key for item in page]
-        versions = [
-            _encode(((item.mod_revision, item.create_revision, item.version, item.lease, item.value),)) for item in page
-        ]
-        record_keys = record_keys_at(keys, [item.mod_revision for item in page])
-        store.put_many(HISTORY, list(zip(record_keys, versions, strict=True)), append=True)
+        store.put_many(HISTORY, history_records(page), append=True)
         for item in [item for item in page if item.lease]:
             if item.lease not in table:
                 # The lease ended while the backup was taken, so let it expire here too.
@@ -87,11 +78,11 @@ def restore(
             table.move(item.key, 0, item.lease)
         for item in page if quotas.records else ():
             quotas.charge(item.key, len(item.key) + len(item.value))
-        value_sizes = [len(item.value) for item in page]
-        if (needed := size_requirement(max(map(len, keys)), max(value_sizes))) is not None:
+        key_sizes, value_sizes = [len(item.key) for item in page], [len(item.value) for item in page]
+        if (needed := size_requirement(max(key_sizes), max(value_sizes))) is not None:
             level = max(level, needed.level)
         count += len(page)
-        size += sum(map(len, keys)) + sum(value_sizes)
+        size += sum(key_sizes) + sum(value_sizes)
         if size >= CHUNK_BYTES:
             store.commit()
             size = 0

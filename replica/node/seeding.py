@@ -19,6 +19,7 @@ from replica.kv.restore import ImpossibleRevisions, check_revisions, restore, re
 from replica.kv.store import Store
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
 from replica.storage.snapshots.backup import BackupError, BackupFooter, BackupReader
+from replica.system.garbage import gc_disabled
 
 
 class BackupFile:
@@ -103,7 +104,7 @@ class Seed:
 
     def fill(self, store: Store) -> None:
         """Write the keys into an empty state. Requires `has_state`. Raises `BackupError` if the file is damaged."""
-        with _reading(self._backup.path) as reader:
+        with _reading(self._backup.path) as reader, gc_disabled():
             if not self._spec.capabilities.total_order:
                 restore_objects(LongKeyStore(store), reader.items(), object_of)
                 return

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import gc
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
 from msgspec.structs import replace
 
+from replica.system.garbage import gc_disabled
 from replica.text.plurals import counted
 
 from .history import History
@@ -52,18 +51,6 @@ def find_model(name: str) -> Model:
     return model
 
 
-@contextmanager
-def gc_disabled() -> Iterator[None]:
-    """Suspend the cycle collector, which would take most of the time on a long history. Histories have no cycles."""
-    enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if enabled:
-            gc.enable()
-
-
 def check(
     history: History,
     model: Model | str | None = None,
@@ -89,7 +76,7 @@ def check(
         UnknownModel: There is no such model.
     """
     chosen = model if isinstance(model, Model) else find_model(history.header.model if model is None else model)
-    with gc_disabled():
+    with gc_disabled():  # collections would take most of the time on a long history
         case = chosen.prepare(history)
         report = _Check(chosen, case, BudgetUsage(budget or Budget(), clock), use_shortcuts=witness).report()
     if report.verdict is Verdict.OK and (stale := history.count_stale_reads()):

@@ -11,9 +11,10 @@ from typing import Final
 import click
 import msgspec
 
+from replica.system.garbage import gc_disabled
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
-from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
+from replica.verification.checker import MODELS, UnknownModel, check, find_model
 from replica.verification.diagram import draw_report
 from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines
 from replica.verification.history import History, HistoryError

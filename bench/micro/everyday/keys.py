@@ -172,13 +172,13 @@ SCANS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
          Call(etcd_api.stream_range), Call(etcd_api.read_range), expected="pairs"),
     Task("cli-backup", "back up {} keys", STORED, many_keys,
          BACKUP, SNAPSHOT, read=read_backup, expected="pairs"),
+    Task("cli-restore", "restore {} keys into one replica", STORED, backup_file,
+         restore, RESTORE_SNAPSHOT, read=read_restored, expected="pairs", is_offline=True),
 ], repetitions=3)
 
 KEYS: Final = Group("etcd", Site.start_cluster, Site.start_cluster, [
     Task("etcdctl-snapshot", "save a snapshot of {} keys", STORED, many_keys,
          **on_both(SNAPSHOT), read=read_backup, expected="pairs"),
-    Task("cli-restore", "restore {} keys into one replica", STORED, backup_file,
-         restore, RESTORE_SNAPSHOT, read=read_restored, expected="pairs", is_offline=True),
     Task("cli-verify", "compare the replicas' {} keys", STORED, many_keys,
          Command("synod verify --json", count_equal_hashes), ETCDCTL_HASH, expected="replicas"),
     Task("cli-usage", "show the usage of {} keys", STORED, many_keys,

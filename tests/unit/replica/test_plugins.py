@@ -5,6 +5,7 @@ from importlib import metadata
 from unittest.mock import Mock
 
 from replica.consensus.registry import available
+from replica.plugins import entry_points
 from tests.support.packages import install
 
 
@@ -15,6 +16,7 @@ def test_distributions_are_scanned_again_only_after_an_installation(tmp_path, mo
     monkeypatch.setattr(metadata, "entry_points", scan)
     assert "partitioned" not in available()
     assert "raft" in available()
+    assert not entry_points(group="synod.commands")
     assert scan.call_count == 1
     install("partitioned", tmp_path)
     assert "partitioned" in available()
