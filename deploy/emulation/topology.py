@@ -36,7 +36,6 @@ from typing import Any, Final, Literal
 import msgspec
 import tomli_w
 
-from deploy.emulation.ping_tables import PingTableError, parse_pings
 from replica.files.textfiles import TextFileError, is_toml_name, parse_toml, read_text
 
 NAMES_SHOWN_MAX: Final = 50
@@ -223,6 +222,8 @@ def _parse(text: str, name: str, selection: str, optional: frozenset[str]) -> To
 
 
 def _parse_pings(text: str, name: str, selection: str, optional: frozenset[str]) -> Topology:
+    from deploy.emulation.ping_tables import PingTableError, parse_pings  # slow to import, and seldom needed
+
     cells = set(_selection_cells(selection))
     only_excludes = all(cell.startswith("-") for cell in cells)
 

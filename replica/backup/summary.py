@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import BinaryIO, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO, TypeAlias
 
 import msgspec
 
 from replica.kv.auth.records import AuthRecords
 from replica.kv.auth.state import read_auth
-from replica.kv.export import Entry
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import KeyValue
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader, write_pages
 from replica.text.plurals import counted
+
+if TYPE_CHECKING:  # the state machines are slow to import
+    from replica.kv.export import Entry
 
 Destination: TypeAlias = Path | BinaryIO
 

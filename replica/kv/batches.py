@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from .arrays import array_header
 from .auth.records import EXTERNAL_PREFIX
 from .operations import (
     BATCH_BYTES_MAX,
@@ -168,15 +169,6 @@ def join_results(encoded: Sequence[bytes]) -> bytes:
     except _DECODE_ERRORS as error:
         raise MalformedOperation(f"the results do not parse: {error}") from None
     return array_header(len(results)) + b"".join(results)
-
-
-def array_header(length: int) -> bytes:
-    """Return the MessagePack header of an array of ``length`` elements."""
-    if length < 16:
-        return bytes((0x90 | length,))
-    if length < 1 << 16:
-        return b"\xdc" + length.to_bytes(2, "big")
-    return b"\xdd" + length.to_bytes(4, "big")
 
 
 # ---------------------------------------------------------------------------------------------------------- payloads

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -10,12 +10,10 @@ from zlib import crc32
 import msgspec
 from sortedcontainers import SortedSet
 
-from . import artifact_roots, quotas, retention
-from .auth.state import LEVEL_5_PREFIXES, LEVEL_6_PREFIXES, LOGIN_PREFIXES, OWN_TOKEN_PREFIX, USERINFO_PREFIX
-from .features import BASE_LEVEL, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_10
+from . import artifact_roots, retention
 from .history import History
 from .history_records import newest_versions, record_at, version_at
-from .layout import META, CorruptState
+from .layout import CorruptState
 from .machine import StateMachine
 from .objects.machine import KEYS
 from .objects.record import decode_record
@@ -24,9 +22,6 @@ from .store import Reader
 
 Entry: TypeAlias = tuple[KeyValue, tuple[int, ...]]
 """A key, and a stamp that orders its copies on different replicas. An item of version 0 is a tombstone."""
-
-StateRecord: TypeAlias = tuple[str, bytes, bytes]
-"""The table, key and value of a record that a restore copies unchanged."""
 
 CHANGED_KEYS_BYTES_MAX: Final = 256 << 20
 """The memory for sorting the keys of an incremental backup: enough for about one and a half million."""
@@ -37,35 +32,10 @@ _KEY_OVERHEAD_BYTES: Final = 120
 
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
-_REBUILT: Final = frozenset({b"state", b"beginning", b"feature_level", b"index", b"import"})
-"""The records of ``meta`` that describe one cluster's history. All others are settings."""
-
 
 def tombstone(key: bytes) -> KeyValue:
     """Return the item of a deleted key."""
     return KeyValue(key, b"", 0, 0, 0)
-
-
-def setting_records(reader: Reader) -> tuple[StateRecord, ...]:
-    """Return the replicated settings of a totally ordered state: users, roles, tokens and quotas, but no logins."""
-    records = reader.scan(META, b"", b"")
-    return tuple(
-        (META, key, value) for key, value in records if not (key in _REBUILT or key.startswith(LOGIN_PREFIXES))
-    )
-
-
-def settings_level(settings: Sequence[StateRecord]) -> int:
-    """Return the feature level that a cluster needs to hold these `setting_records`."""
-    for level, prefixes in (
-        (LEVEL_10, (quotas.KEY,)),
-        (LEVEL_7, (USERINFO_PREFIX,)),
-        (LEVEL_6, LEVEL_6_PREFIXES),
-        (LEVEL_5, LEVEL_5_PREFIXES),
-        (LEVEL_4, (OWN_TOKEN_PREFIX,)),
-    ):
-        if any(key.startswith(prefixes) for _, key, _ in settings):
-            return level
-    return LEVEL_3 if settings else BASE_LEVEL
 
 
 def system_keys(machine: StateMachine) -> tuple[KeyValue, ...]:

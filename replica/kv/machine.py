@@ -34,8 +34,8 @@ from .features import BASE_LEVEL, read_feature_level, write_feature_level
 from .history import History
 from .history_origin import read_origin, write_origin
 from .importer import Importer
-from .layout import META, CorruptState, decode_record
 from .leases import Leases
+from .meta import read_meta, write_meta
 from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
@@ -58,9 +58,6 @@ from .sessions import RAISED_LIMITS, SESSIONS_MAX, Session, SessionLimits, Sessi
 from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
 
-FORMAT: Final = 2
-"""Version of the layout of the state. A replica refuses a state of another one."""
-
 GC_WRITES_PER_COMMIT: Final = 8192
 """The approximate number of writes that one commit garbage-collects."""
 
@@ -71,8 +68,6 @@ DIGEST_KEYS_PER_PAUSE: Final = 64
 
 
 _GETS_PER_COST: Final = 4
-
-_META_KEY: Final = b"state"
 
 
 class AppliedCommand(Protocol):
@@ -101,16 +96,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     """Hexadecimal. Covers live keys, sessions, leases, access control, quotas and the compacted revision."""
 
 
-class _Meta(msgspec.Struct, array_like=True):
-    format: int
-    applied: int
-    revision: int
-    compacted: int
-    gc_floor: int
-
-
 _encode = msgspec.msgpack.Encoder().encode
-_meta = msgspec.msgpack.Decoder(_Meta)
 
 
 class StateMachine:
@@ -145,10 +131,7 @@ class StateMachine:
         self._load()
 
     def _load(self) -> None:
-        data = self.store.get(META, _META_KEY)
-        meta = _Meta(FORMAT, 0, 0, 0, 0) if data is None else decode_record(_meta, META, _META_KEY, data)
-        if meta.format != FORMAT:
-            raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
+        meta = read_meta(self.store)
         self.applied = meta.applied
         self.importer.load(self.store)
         self.auth = AuthState(self.store)
@@ -254,8 +237,7 @@ class StateMachine:
         self.leases.save()
         self.importer.save(self.store)
         history.quotas.save(self.store)
-        meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
-        self.store.put(META, _META_KEY, _encode(meta))
+        write_meta(self.store, self.applied, history.revision, history.compacted, history.garbage.collected)
         if history.origin is not None and history.origin is not self._stored_origin:
             write_origin(self.store, history.origin)
             self._stored_origin = history.origin
@@ -440,16 +422,6 @@ def hash_term(data: bytes) -> int:
 def digest_hex(total: int) -> str:
     """Format a sum of `hash_term` values."""
     return (total % (1 << (8 * DIGEST_BYTES))).to_bytes(DIGEST_BYTES, "big").hex()
-
-
-def write_meta(store: Store, *, revision: int) -> None:
-    """Mark a directly filled store as being at ``revision``, compacted there, with no command applied."""
-    store.put(META, _META_KEY, _encode(_Meta(FORMAT, 0, revision, revision, revision)))
-
-
-def has_meta(reader: Reader) -> bool:
-    """Return whether ``reader`` holds a state of this machine, and not an empty or a per-object one."""
-    return reader.get(META, _META_KEY) is not None
 
 
 def digest_of(reader: Reader, *, between: Callable[[], None] | None = None) -> Digest:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from .batches import array_header
+from .arrays import array_header
 from .operations import AnyOperation, AnyResult, Written
 from .plain_puts import encode_written
 

@@ -7,20 +7,18 @@ reused (`replica.kv.history_origin`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from .export import StateRecord, settings_level
-from .features import BASE_KEY_BYTES_MAX, BASE_LEVEL, LEVEL_7, size_requirement, write_feature_level
+from .features import BASE_LEVEL, LEVEL_7, size_requirement, write_feature_level
 from .history_origin import HistoryOrigin, write_origin
 from .layout import HISTORY, history_records
 from .leases import Leases
-from .machine import write_meta
-from .objects.machine import KEYS, NAMES
-from .objects.record import KeyRecord, encode_record
+from .meta import write_meta
 from .operations import KeyValue
 from .quotas import Quotas
 from .sessions import Sessions
+from .settings import StateRecord, settings_level
 from .store import Store
 
 CHUNK_BYTES: Final = 2 << 20
@@ -97,20 +95,7 @@ def restore(
         record.lowest_bytes = record.used_bytes
     quotas.save(store)
     write_feature_level(store, level)  # what these keys need: earlier releases must not join
-    write_meta(store, revision=revision if origin is None else origin.revision)
+    start = revision if origin is None else origin.revision
+    write_meta(store, applied=0, revision=start, compacted=start, gc_floor=start)
     store.commit()
     return count
-
-
-def restore_objects(store: Store, items: Iterable[KeyValue], object_of: Callable[[bytes], str]) -> None:
-    """Like `restore`, for a protocol that orders per key. Each key continues from its own revision."""
-    size = 0
-    for item in items:
-        store.put(KEYS, item.key, encode_record(KeyRecord(item, item.mod_revision)))
-        if len(item.key) > BASE_KEY_BYTES_MAX:
-            store.put(NAMES, object_of(item.key).encode(), item.key)
-        size += len(item.key) + len(item.value)
-        if size >= CHUNK_BYTES:
-            store.commit()
-            size = 0
-    store.commit()

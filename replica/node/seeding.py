@@ -13,9 +13,8 @@ from replica.driver.manifest import META_TABLE
 from replica.kv import quotas
 from replica.kv.history_origin import extra_id_gap, origin_after
 from replica.kv.long_keys import LongKeyStore
-from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.operations import KeyValue
-from replica.kv.restore import ImpossibleRevisions, check_revisions, restore, restore_objects
+from replica.kv.restore import ImpossibleRevisions, check_revisions, restore
 from replica.kv.store import Store
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
 from replica.storage.snapshots.backup import BackupError, BackupFooter, BackupReader
@@ -106,6 +105,8 @@ class Seed:
         """Write the keys into an empty state. Requires `has_state`. Raises `BackupError` if the file is damaged."""
         with _reading(self._backup.path) as reader, gc_disabled():
             if not self._spec.capabilities.total_order:
+                from replica.kv.objects.restore import restore_objects  # the state machines are slow to import
+
                 restore_objects(LongKeyStore(store), reader.items(), object_of)
                 return
             restore(
@@ -123,6 +124,8 @@ class Seed:
         if self._proposal is not None:
             yield Put(META_TABLE, RECOVERED_KEY, self._proposal)
         if (codec := self._spec.register_codec) is not None:
+            from replica.kv.objects import AtomicRegisters, PlainRegisters
+
             registers = AtomicRegisters() if self._spec.capabilities.compare_and_set else PlainRegisters()
             with BackupReader(self._backup.path) as reader:
                 for item in reader.items():

@@ -21,7 +21,8 @@ from replica.driver.manifest import META_TABLE, SnapshotManifest
 from replica.files.file_locks import LocksUnsupported, lock
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyReader
-from replica.kv.machine import StateMachine, has_meta
+from replica.kv.machine import StateMachine
+from replica.kv.meta import has_meta
 from replica.kv.store import Store
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryOwned, stale_record
 from replica.storage.snapshots.format import SnapshotReader

@@ -14,7 +14,7 @@ from replica.consensus.codec import Codec
 from replica.consensus.interface import Discard, Put
 from replica.consensus.registry import available, find_protocol
 from replica.driver import catch_up, manifest
-from replica.kv import importer, leases, machine, operations, sessions
+from replica.kv import importer, leases, meta, operations, sessions
 from replica.kv.auth import records as auth
 from replica.kv.layout import Changes
 from replica.node.cluster.upgrade import UpgradeState
@@ -96,7 +96,7 @@ _STATE: tuple[type[msgspec.Struct], ...] = (
     importer.ImportState,
     leases.Lease,
     leases._Counters,
-    machine._Meta,
+    meta._Meta,
     operations.KeyValue,
     operations.WatchBatch,
 )

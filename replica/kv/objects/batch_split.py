@@ -17,7 +17,8 @@ from typing import Final, cast
 
 import msgspec
 
-from replica.kv.batches import KeyFootprint, MalformedOperation, array_header, footprint, pack_payload
+from replica.kv.arrays import array_header
+from replica.kv.batches import KeyFootprint, MalformedOperation, footprint, pack_payload
 from replica.kv.operations import Add, AnyOperation, Delete, Get, Put
 
 FOOTPRINT_BYTES_MAX: Final = 256 << 10

@@ -15,18 +15,16 @@ from replica import __version__
 from replica.consensus.interface import PLAIN_KEY_BYTES_MAX, ProtocolSpec, Stable, bounded_key
 from replica.kv.export import (
     Entry,
-    StateRecord,
     changed_entries,
     object_entries,
     pages_at,
-    setting_records,
-    settings_level,
     system_keys,
     tombstone,
 )
 from replica.kv.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_10
 from replica.kv.machine import StateMachine
 from replica.kv.objects import AtomicRegisters, PlainRegisters
+from replica.kv.settings import StateRecord, setting_records, settings_level
 from replica.kv.store import Reader, Store
 from replica.storage.snapshots.backup import FRAME_BYTES, BackupError, BackupHeader
 

@@ -28,7 +28,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replica.files.file_locks import lock
-from replica.kv.batches import array_header
+from replica.kv.arrays import array_header
 from replica.kv.operations import KeyValue
 from replica.storage.disk.files import FILE_MODE, sync_directory
 from replica.storage.errors import StorageError

@@ -279,10 +279,11 @@ def test_restoring_a_replica_does_not_import_the_code_that_runs_one():
     assert read_identity(Path("lib/1")).replica == 1
 
 
-def test_restoring_a_cluster_imports_no_client():
+def test_restoring_a_cluster_imports_no_client_and_no_state_machine():
     program = (
         "import sys; from synod.cli import main; main(standalone_mode=False); "
-        "slow = {'asyncio', 'google.protobuf', 'grpc', 'http.client', 'replica.client', 'ssl'}; "
+        "slow = {'asyncio', 'google.protobuf', 'grpc', 'http.client', 'replica.client', 'ssl', "
+        "'deploy.emulation.ping_tables', 'replica.kv.batches', 'replica.kv.machine'}; "
         "sys.exit(' '.join(slow & sys.modules.keys()) or 0)"
     )
     subprocess.run(

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from replica.kv import batches
+from replica.kv.arrays import array_header
 from replica.kv.operations import (
     BATCH_BYTES_MAX,
     BATCH_OPERATIONS_MAX,
@@ -61,7 +62,7 @@ def test_a_payload_keeps_what_was_packed(acknowledged, system):
 @pytest.mark.parametrize("count", [0, 1, 15, 16, 1000, 70_000])
 def test_operations_encoded_one_by_one_join_to_the_same_batch(count):
     operations = [Get(b"a")] * count
-    joined = batches.array_header(count) + batches.encode_operation(Get(b"a")) * count
+    joined = array_header(count) + batches.encode_operation(Get(b"a")) * count
     assert joined == batches.encode_operations(operations)
 
 

@@ -7,13 +7,13 @@ import pytest
 from replica.kv import operations as kv
 from replica.kv import quota_operations, quotas
 from replica.kv.auth.records import PROTECTED_PREFIX
-from replica.kv.export import setting_records
 from replica.kv.features import LEVEL_9, LEVEL_10, unmet_requirement
 from replica.kv.fingerprints import fingerprint_of
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import SupportedOperations
 from replica.kv.quotas import allowance_bytes
 from replica.kv.restore import restore
+from replica.kv.settings import setting_records
 from replica.kv.steps import STEP_RECORDS
 
 from .support import Replica, codes, command

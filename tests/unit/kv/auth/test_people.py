@@ -10,9 +10,9 @@ from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Permission, Token
 from replica.kv.auth.state import LEVEL_6_PREFIXES, AuthState
 from replica.kv.batches import MalformedOperation, check_operation, encode_operations, validate_batch
-from replica.kv.export import setting_records
 from replica.kv.features import LEVEL_5, LEVEL_6, unmet_requirement
 from replica.kv.operations import AuthFailure
+from replica.kv.settings import setting_records
 from tests.support.sweeps import sweep
 from tests.unit.kv.auth.auth_support import ADA, DENIED, PUT, ROOT, UNKNOWN, by_token, run, secured
 from tests.unit.kv.support import codes
