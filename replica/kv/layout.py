@@ -121,6 +121,7 @@ def record_keys(keys: Iterable[bytes], revision: int) -> list[bytes]:
 
 def history_records(items: Iterable[KeyValue]) -> list[tuple[bytes, bytes]]:
     """Return a history record for each item, with that item as its only version."""
+    # Inlines `escape`, because a restore would pay for a call with each key.
     return [
         (
             item.key.replace(b"\x00", b"\x00\xff") + _pack_suffix(TERMINATOR, ~item.mod_revision),

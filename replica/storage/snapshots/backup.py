@@ -78,7 +78,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     leases: tuple[tuple[int, int], ...] = ()
     """The ID and TTL in milliseconds of every lease."""
     records: tuple[tuple[str, bytes, bytes], ...] = ()
-    """The users, roles, tokens and quotas, as records of the state (`replica.kv.export`)."""
+    """The users, roles, tokens and quotas, as records of the state (`replica.kv.settings`)."""
     behind: str = ""
     """Why acknowledged writes may be missing; empty if none is."""
     keys_only: str = ""
