@@ -6,6 +6,7 @@ import argparse
 import reprlib
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -72,27 +73,34 @@ def _fill_row(row: Row, task: Task, runs: Sequence[_Run], *, is_reversed: bool) 
     """Add the costs of the runs to the row, in their order, or replace its costs by an error.
 
     Nothing happens between the measurements: the inputs are stored before the first, and the results are checked
-    after the last.
+    after the last. Neither is measured, and a peer seldom fills two cores, so two sites do them at a time.
     """
     run = runs[0]
     try:
         facts, outputs, costs = dict[_Run, Facts](), dict[_Run, object](), dict[_Run, Cost]()
+        with ThreadPoolExecutor(2) as threads:
+            inputs = {run: threads.submit(run.site.once, task.given, run.size) for run in runs}
         for run in runs:
-            facts[run] = run.site.once(task.given, run.size) | {"name": task.name}
+            facts[run] = inputs[run].result() | {"name": task.name}
             _prepare(run)
         for run in reversed(runs) if is_reversed else runs:
             outputs[run], costs[run] = _measure(run.site, run.step, facts[run], is_offline=task.is_offline)
+        with ThreadPoolExecutor(2) as threads:
+            results = {run: threads.submit(_read_result, task, run.site, facts[run], outputs[run]) for run in runs}
         own_facts = {run.size: facts[run] for run in runs if run.site.system == SYNOD}
         for run in runs:
             expected = task.expected if isinstance(task.expected, bool) else own_facts[run.size][task.expected]
-            result = task.read(run.site, facts[run] | {"output": outputs[run]}) if task.read else outputs[run]
-            if result != expected:
+            if (result := results[run].result()) != expected:
                 raise TaskFailed(f"the result is {reprlib.repr(result)}, and not {reprlib.repr(expected)}")
             row.costs.setdefault(run.site.system, []).append(costs[run])
             log(f"{task.name}, size {run.size:,}, {run.site.system}: {costs[run].cpu_s:.2f} CPU s")
     except Exception as error:  # noqa: BLE001 - the other tasks still run, and the benchmark fails at its end
         row.costs, row.error = {}, f"{run.site.system}, size {run.size:,}: {type(error).__name__}: {error}"
         log(f"{task.name} FAILED: {row.error}")
+
+
+def _read_result(task: Task, site: Site, facts: Facts, output: object) -> object:
+    return task.read(site, facts | {"output": output}) if task.read else output
 
 
 def _prepare(run: _Run) -> None:
