@@ -2,6 +2,8 @@
 
 import http.client
 from contextlib import closing
+from itertools import accumulate, pairwise
+from unittest.mock import Mock
 
 import pytest
 
@@ -64,3 +66,20 @@ def test_urls_are_presigned_for_the_region_of_the_bucket(server):
         transfers.complete("file", upload, [response.getheader("ETag", "")])
         connection.request("GET", transfers.download_url("file", "inline").removeprefix(server.url))
         assert connection.getresponse().read() == b"content"
+
+
+@pytest.mark.usefixtures("server")
+@pytest.mark.parametrize(
+    ("size_mib", "parts_mib"), [(600, [16] * 37 + [8]), (170_000, [17] * 10_000)], ids=["600 MiB", "the most parts"]
+)
+def test_a_file_is_copied_in_parts_of_16_mib_unless_they_would_be_too_many(monkeypatch, size_mib, parts_mib):
+    """A busy server does not copy larger parts within the read timeout."""
+    s3 = pytest.importorskip("synod.console.artifacts.s3")
+    transfers, size = s3.S3Transfers(Source(f"s3://{BUCKET}/team")), size_mib << 20
+    call = Mock(return_value={"UploadId": "1", "CopyPartResult": {"ETag": "1"}, "ContentLength": size})
+    monkeypatch.setattr(transfers, "_call", call)
+    transfers.copy(s3.StoredObject("staged", size, ""), "file")
+    parts = [each.kwargs for each in call.call_args_list if each.args == ("upload_part_copy",)]
+    ends = list(accumulate(each << 20 for each in parts_mib))
+    expected = {number: f"bytes={start}-{end - 1}" for number, (start, end) in enumerate(pairwise([0, *ends]), 1)}
+    assert {part["PartNumber"]: part["CopySourceRange"] for part in parts} == expected
