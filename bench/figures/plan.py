@@ -154,7 +154,7 @@ PLAN: Final = (
     Measurement(
         "everyday",
         1250,
-        f"{_MICRO}everyday --seed 6113 --scale 1.03 --mlflow PYTHON --json",
+        f"{_MICRO}everyday --seed 8629 --scale 1.02 --mlflow PYTHON --json",
         "--scale 0.001",
         ("etcd", "MLflow", "PostgreSQL"),
     ),
