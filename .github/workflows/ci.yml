@@ -12,7 +12,7 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-# The steps of .ci/run, side by side.
+# The steps of .ci/run, side by side, and with the tests of .ci/long-tests.
 jobs:
   check:
     name: check, Python ${{ matrix.python }}
