@@ -13,7 +13,7 @@ from bench.runs.image import BENCH_IMAGE
 from deploy.containers.image import IGNORED, SOURCES
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
 
 
 def kernel_has_netem():
